@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{Grant, GrantAccess, Head, MqttTerms, Section, Site, StreamTerms};
+use glocal_core::access::bundle::{Grant, GrantAccess, Head, Section, SessionStore, Site, StreamTerms};
 use glocal_core::limits::EDGE_LANE_BYTES_MAX;
 use glocal_core::name::{Label, NodeId, RawFilter, SiteName, TenantId};
 use glocal_core::queue::sched::{ClassConfig, HdwrrConfig};
@@ -68,8 +68,8 @@ pub(crate) struct Plan {
     pub(crate) home: Option<usize>,
     /// Brokers with a site of the first tenant, whose home is then the first broker.
     pub(crate) sites: Vec<usize>,
-    /// Limits of the MQTT sessions that these sites and their home store.
-    pub(crate) mqtt: Option<MqttTerms>,
+    /// Brokers with a session store of the first tenant, whose home is then the first broker, too.
+    pub(crate) session_stores: Vec<usize>,
     /// True if these sites are confined.
     pub(crate) confines_sites: bool,
     payload_bytes_max: u32,
@@ -124,7 +124,7 @@ impl Plan {
             weights: Vec::new(),
             home: None,
             sites: Vec::new(),
-            mqtt: None,
+            session_stores: Vec::new(),
             confines_sites: false,
             payload_bytes_max: 256 * 1024,
             lane_bytes_max: if has_small_lanes { random.between(2_000, 30_000) } else { EDGE_LANE_BYTES_MAX },
@@ -158,7 +158,7 @@ impl Plan {
             weights: weights.to_vec(),
             home: None,
             sites: Vec::new(),
-            mqtt: None,
+            session_stores: Vec::new(),
             confines_sites: false,
             payload_bytes_max: glocal_core::limits::MAX_PAYLOAD_BYTES_DEFAULT,
             lane_bytes_max: EDGE_LANE_BYTES_MAX,
@@ -223,7 +223,7 @@ impl Plan {
             if let Some(home) = self.home.filter(|_| number == 0) {
                 section.set_streams(Some(StreamTerms::new(self.nodes[home].clone())));
             }
-            if number == 0 && !self.sites.is_empty() {
+            if number == 0 && !(self.sites.is_empty() && self.session_stores.is_empty()) {
                 self.add_sites(&mut section);
             }
             Arc::new(section)
@@ -236,7 +236,11 @@ impl Plan {
             |node: &usize| Some(Site::new(SiteName::parse(&format!("s{node}")).ok()?, self.nodes[*node].clone()));
         section.set_streams(Some(StreamTerms::new(self.nodes[0].clone())));
         section.set_sites(self.sites.iter().filter_map(site).collect());
-        section.set_mqtt(self.mqtt);
+        let session_store = |node: &usize| {
+            let broker = &self.nodes[*node];
+            SessionStore { site: Site::new(SiteName::of_broker(broker), broker.clone()), is_isolated: false }
+        };
+        section.set_session_stores(self.session_stores.iter().map(session_store).collect());
         if self.confines_sites {
             section.confine_sites();
         }

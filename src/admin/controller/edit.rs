@@ -11,7 +11,7 @@ use glocal_core::name::{Label, NodeId, TenantId};
 use glocal_fabric::Plan;
 use glocal_fabric::plan::{Away, NodeRole, TenantPlan, loopback};
 use glocal_fabric::words::join_first_few;
-use toml_edit::{Array, ArrayOfTables, DocumentMut, InlineTable, Item, Table, Value, value};
+use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, Value, value};
 
 pub use self::config::controller_config;
 pub use self::own_cas::{CaFile, with_own_cas};
@@ -114,7 +114,6 @@ pub fn first_plan(fabric: &Label, broker: &NewBroker, enroll_port: u16, tenants:
     document.insert("resigner", value(broker.id.to_string()));
     // Zigbee2MQTT retains a list of its devices, which exceeds the default limit at 150 devices.
     document.insert("max_payload", value("2 MiB"));
-    document.insert("mqtt", value(InlineTable::from_iter([("stored", true)])));
     append(&mut document, "region").insert("name", value(broker.id.region().as_str()));
     let node = append(&mut document, "node");
     describe_broker(node, broker, NodeRole::Global);

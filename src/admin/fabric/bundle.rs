@@ -10,13 +10,15 @@ use std::sync::Arc;
 
 use aws_lc_rs::hmac;
 use glocal_core::access::bundle::{
-    Bundle, BundleError, ClientAddresses, EdgeEntry, Grant, Head, IssuerEntry, LINEAGE_BYTES, Member, NodeEntry,
-    Occasion, Revocation, Sealing, Section, SectionDigest, SectionId, TenantKeyId, operator_version,
+    Bundle, BundleError, ClientAddresses, EdgeEntry, Grant, Head, IssuerEntry, LINEAGE_BYTES, Member, MqttTerms,
+    NodeEntry, Occasion, Revocation, Sealing, Section, SectionDigest, SectionId, SessionStore, TenantKeyId,
+    operator_version,
 };
 use glocal_core::access::identity::KeyId;
 use glocal_core::limits::BUNDLE_BYTES_MAX;
 use glocal_core::listener::Listener;
-use glocal_core::name::{Label, SiteName, TenantId};
+use glocal_core::mesh::reachability::Graph;
+use glocal_core::name::{Label, NodeId, SiteName, TenantId};
 use glocal_core::time::UnixTime;
 use glocal_pki::{HeadError, Roots};
 use glocal_wire::bundle::{BundleCodecError, Envelope, decode_head, decode_section, encode_head, encode_section};
@@ -84,6 +86,8 @@ impl Contents {
         let head = planned_head(plan, keys);
         let carried = carried(plan);
         let grace_periods = plan.grace_periods_by_tenant();
+        let session_brokers = plan.session_brokers();
+        let mqtt_tenants = plan.mqtt_tenants();
         let section = |tenant: &TenantPlan| {
             let mut section = section(plan, tenant, carried.get(&tenant.id), keys, salt);
             if let Some(terms) = &mut section.streams {
@@ -94,6 +98,12 @@ impl Contents {
                 site.terms.generation = stores.generation(&tenant.id, &site.name);
             }
             section.set_sites(sites);
+            if section.streams.is_some() && (mqtt_tenants.contains(&tenant.id) || tenant.mqtt != MqttTerms::default()) {
+                section.set_mqtt(tenant.mqtt);
+            }
+            if let Some(brokers) = session_brokers.get(&tenant.id) {
+                section.set_session_stores(session_stores(&head, &section, brokers, stores));
+            }
             if let Some(periods) = grace_periods.get(&tenant.id) {
                 section.set_grace_periods(periods);
             }
@@ -102,8 +112,9 @@ impl Contents {
             section.mark_fleets();
             section
         };
+        let sections = plan.tenants.iter().map(section).collect();
         let mut contents = Self { head, sections: Vec::new() };
-        contents.set_sections(plan.tenants.iter().map(section).collect())?;
+        contents.set_sections(sections)?;
         Ok(contents)
     }
 
@@ -449,10 +460,6 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
         section.set_sealing(&Sealing { key_id: TenantKeyId::default(), members });
     }
     section.set_streams(tenant.streams.clone());
-    section.set_mqtt(if tenant.streams.is_some() { tenant.mqtt } else { None });
-    if tenant.streams.is_some() {
-        section.set_retained(tenant.retained);
-    }
     section.set_compression(tenant.compress);
     if tenant.confines_sites {
         section.confine_sites();
@@ -473,6 +480,18 @@ fn section(plan: &Plan, tenant: &TenantPlan, edges: Option<&Vec<&Label>>, keys: 
     section.rules.sort_unstable();
     section.revocations = revocations(plan, id, keys);
     section
+}
+
+/// Returns the session stores of these brokers, for a section that has its home, its sites and its edges.
+fn session_stores(head: &Head, section: &Section, brokers: &[&NodeId], stores: &Stores) -> Vec<SessionStore> {
+    let graph = Graph::of_tenant(head, section);
+    let homes = section.streams.iter().flat_map(|terms| terms.home.brokers());
+    let reached: BTreeSet<_> = homes.flat_map(|home| graph.reachable_from(home)).collect();
+    let store = |broker: &&NodeId| SessionStore {
+        site: stores.session_store(&section.tenant, broker),
+        is_isolated: !reached.contains(broker),
+    };
+    brokers.iter().map(store).collect()
 }
 
 /// Changes the id of a section with critical extensions, so that a broker that cannot read the new section drops the

@@ -127,6 +127,7 @@ pub fn sections(lines: &mut Vec<String>, before: &Section, after: &Section) {
         administrators,
         streams,
         sites: _,
+        session_stores: _,
         extensions: _,
     } = after;
     let tenant = format!("tenant {tenant}");
@@ -194,12 +195,11 @@ fn compare_extensions(lines: &mut Vec<String>, tenant: &str, before: &Section, a
     };
     push_map_changes(lines, &format!("{tenant}: site"), &sites(before), &sites(after));
     push_change(lines, &format!("{tenant}: sealed"), &sealing(before), &sealing(after));
-    let mqtt = |section: &Section| section.mqtt().map_or_else(|| "in memory".to_owned(), |terms| terms.to_string());
-    push_change(lines, &format!("{tenant}: MQTT sessions"), &mqtt(before), &mqtt(after));
-    // The terms of stored sessions include these limits.
-    if after.mqtt().is_none() {
-        push_change(lines, &format!("{tenant}: retained messages"), &before.retained(), &after.retained());
-    }
+    let session_stores = |section: &Section| -> Vec<String> {
+        section.session_stores.iter().map(|store| store.site.terms.home.to_string()).collect()
+    };
+    push_list_changes(lines, &format!("{tenant}: MQTT session store"), &session_stores(before), &session_stores(after));
+    push_change(lines, &format!("{tenant}: MQTT sessions"), &before.mqtt(), &after.mqtt());
     if !after.sites().is_empty() || after.metered_edges().next().is_some() {
         let compression = |section: &Section| if section.compresses() { "on" } else { "off" };
         push_change(lines, &format!("{tenant}: compression"), &compression(before), &compression(after));

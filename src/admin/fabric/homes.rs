@@ -12,7 +12,7 @@ use glocal_core::name::TenantId;
 
 use crate::files::state_lines_up_to;
 use crate::plan::{Plan, home_as_toml};
-use crate::stores::{Stores, parse_home};
+use crate::stores::{Stores, is_named_after, parse_home};
 
 /// Version of a file that names a cell.
 const VERSION_WITH_CELLS: u64 = 2;
@@ -105,7 +105,12 @@ impl Homes {
                     ));
                     // The new generation must also exceed that of any earlier store on the new broker.
                     let (former, site) = stores.history_mut(id).last_at(home).unwrap_or_default();
-                    if let Some(site) = site {
+                    if is_named_after(site, home) {
+                        notes.push(format!(
+                            "tenant '{id}': if {home} has stored MQTT sessions, the import needs --replace, which \
+                             deletes them"
+                        ));
+                    } else if let Some(site) = site {
                         notes.push(format!(
                             "tenant '{id}': {home} may still have the streams of site '{site}'. The import then needs \
                              --replace, which deletes them; first save them there with 'glocal stream export'"

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 pub use self::served::{sections_of, tenants_of};
-use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, LineRate, MqttTerms, RetainedTerms, Site, StreamTerms};
+use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, LineRate, MqttTerms, Site, StreamTerms};
 use glocal_core::listener::{Listener, Ports};
 use glocal_core::name::{HostPort, Label, NodeId, TenantId};
 use glocal_core::quota::rate::RateLimits;
@@ -226,10 +226,8 @@ pub struct TenantPlan {
     pub sites: Vec<Site>,
     /// Brokers that may see its payloads, in ascending order. Empty if the tenant is not sealed.
     pub sealed_at: Vec<NodeId>,
-    /// Terms on which its stores keep MQTT sessions, or `None` if all sessions are in memory.
-    pub mqtt: Option<MqttTerms>,
-    /// Limits of its retained messages, which also apply if the sessions are in memory.
-    pub retained: RetainedTerms,
+    /// Limits of its MQTT sessions and retained messages at each store.
+    pub mqtt: MqttTerms,
     /// True if replication between the tenant's stores is compressed, as are the heads of its messages on metered
     /// edges. `None` means true, unless the tenant is sealed.
     pub compress: Option<bool>,

@@ -130,10 +130,10 @@ fn includes_names(wide: &AgentRule, narrow: &AgentRule) -> bool {
 
 /// Describes the changes that can delete messages from the queues of stored MQTT sessions.
 fn shorter_queues(before: &Section, after: &Section) -> Vec<String> {
-    let Some(old) = before.mqtt() else { return Vec::new() };
-    let Some(new) = after.mqtt() else {
-        return vec!["without stored sessions, MQTT clients lose their queued messages".to_owned()];
-    };
+    if before.streams.is_none() {
+        return Vec::new();
+    }
+    let [old, new] = [before, after].map(Section::mqtt);
     // The queues get a share of each store's quota.
     let has_lower_quota = before.stores().any(|store| {
         after.store_named(store.name()).is_some_and(|next| next.terms.stream_bytes < store.terms.stream_bytes)

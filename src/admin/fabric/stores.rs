@@ -6,6 +6,9 @@
 //! had, and above the store's own last generation. The broker then waits for an import or an erase. As a result, the
 //! broker never serves the streams of one store as those of another, and a moved site never starts empty by accident.
 //!
+//! A *session store*, which has only MQTT sessions, is recorded like a site. It is named after its broker. If a site is
+//! added to its broker or removed from it, the store keeps its generation, and so its sessions.
+//!
 //! The file `bundle/stores` has one line for each store and generation: `<tenant> <site or "home"> <broker>
 //! <generation>`. The file is created with the first move or the first site.
 //!
@@ -18,7 +21,7 @@ use glocal_core::access::bundle::{Bundle, Home, Site};
 use glocal_core::name::{NodeId, SiteName, TenantId};
 
 use crate::files::state_lines_up_to;
-use crate::plan::Plan;
+use crate::plan::{Plan, TenantPlan};
 
 /// Version of a file that has a disowned store.
 const VERSION_WITH_DISOWNED: u64 = 2;
@@ -94,7 +97,7 @@ impl Stores {
     /// Adds the stores of a bundle.
     pub(crate) fn add(&mut self, bundle: &Bundle) {
         for section in bundle.sections() {
-            for store in section.stores() {
+            for store in section.all_stores() {
                 self.history_mut(&section.tenant).add(store.site, &store.terms.home, store.terms.generation);
             }
         }
@@ -116,6 +119,7 @@ impl Stores {
                 ));
             }
         }
+        let session_brokers = plan.session_brokers();
         for tenant in &plan.tenants {
             let id = &tenant.id;
             for site in &tenant.sites {
@@ -137,8 +141,23 @@ impl Stores {
                         .map(|note| format!("tenant '{id}': {note}")),
                 );
             }
+            for broker in session_brokers.get(id).into_iter().flatten() {
+                notes.extend(self.history_mut(id).assign_session_store(tenant, broker));
+            }
         }
         notes
+    }
+
+    /// Returns the session store that [`Self::update_from_plan`] has given to a broker.
+    pub(crate) fn session_store(&self, tenant: &TenantId, broker: &NodeId) -> Site {
+        let mut store = Site::new(SiteName::of_broker(broker), broker.clone());
+        if let Some((generation, Some(name))) =
+            self.0.get(tenant).and_then(|history| history.last_at(&store.terms.home))
+        {
+            store.name = name.clone();
+            store.terms.generation = generation;
+        }
+        store
     }
 
     pub(crate) fn generation(&self, tenant: &TenantId, site: &SiteName) -> u32 {
@@ -169,7 +188,10 @@ impl History {
 
     /// Returns the generation and the site of the last store at a broker or cell.
     pub(crate) fn last_at(&self, place: &Home) -> Option<(u32, Option<&SiteName>)> {
-        let ((generation, site), _) = self.brokers.iter().rfind(|(_, home)| *home == place)?;
+        let here = self.brokers.iter().filter(|(_, home)| *home == place).map(|(store, _)| store);
+        // A site has the generation of the session store that it has replaced.
+        let (generation, site) =
+            here.max_by_key(|(generation, site)| (*generation, !is_named_after(site.as_ref(), place)))?;
         Some((*generation, site.as_ref()))
     }
 
@@ -201,6 +223,14 @@ impl History {
         if self.is_in_place(site) {
             return Vec::new();
         }
+        if let Some((generation, store)) = found
+            && last.is_none()
+            && is_named_after(store, broker)
+            && !self.is_disowned(store, generation)
+        {
+            self.add(Some(name), broker, generation);
+            return Vec::new();
+        }
         let mut notes = Vec::new();
         let own_last = last.filter(|(generation, _)| !self.is_disowned(Some(name), *generation));
         let moved_from = own_last.map(|(_, from)| from).filter(|from| *from != broker);
@@ -214,6 +244,7 @@ impl History {
         let former = match found {
             Some((generation, site)) if self.is_disowned(site, generation) => Some("the removed tenant".to_owned()),
             None if last.is_some() && own_last.is_none() => Some("the removed tenant".to_owned()),
+            Some((_, store)) if is_named_after(store, broker) => Some("its store of MQTT sessions".to_owned()),
             Some((_, Some(other))) => Some(format!("site '{other}'")),
             Some((_, None)) => Some("the home".to_owned()),
             None if moved_from.is_none() && self.last_unrecorded_generation() > 0 => Some("an earlier home".to_owned()),
@@ -235,4 +266,33 @@ impl History {
         self.add(Some(name), broker, generation.saturating_add(1));
         notes
     }
+
+    /// Assigns a name and a generation to the session store of a broker. Returns a note if the store may have to wait
+    /// for the operator.
+    fn assign_session_store(&mut self, tenant: &TenantPlan, broker: &NodeId) -> Option<String> {
+        let place = Home::from(broker.clone());
+        let found = self.last_at(&place);
+        // The store continues the last one here, unless that was the home, or is a site that has moved away.
+        if let Some((_, Some(name))) = found
+            && tenant.site(name).is_none()
+            && self.is_in_place(&Site::new(name.clone(), broker.clone()))
+        {
+            return None;
+        }
+        let id = &tenant.id;
+        let note = found.map(|_| {
+            format!(
+                "tenant '{id}': if {broker} still has the data of an earlier store, it refuses the tenant's MQTT clients \
+                 until you run 'glocal stream erase {id}' there"
+            )
+        });
+        let generation = found.map_or_else(|| self.last_unrecorded_generation(), |(generation, _)| generation);
+        self.add(Some(&SiteName::of_broker(broker)), &place, generation.saturating_add(1));
+        note
+    }
+}
+
+/// Returns true if a store has the name that a new session store would get at this place.
+pub(crate) fn is_named_after(store: Option<&SiteName>, place: &Home) -> bool {
+    matches!(place, Home::Broker(broker) if store == Some(&SiteName::of_broker(broker)))
 }

@@ -52,4 +52,6 @@ pub struct Uncollected {
     pub streams: Vec<String>,
     /// Number of messages that are queued for MQTT sessions without a connection.
     pub in_sessions: u64,
+    /// Number of entries in the MQTT queue for the home, or `None` if no MQTT client has ever connected.
+    pub for_home: Option<u64>,
 }

@@ -62,8 +62,7 @@ struct Tenants {
 #[derive(Clone, Copy, Debug)]
 struct Tenant {
     term: Term,
-    /// Generation in the bundle.
-    generation: u32,
+    generation: Generation,
     /// False before the first term, and after an operator's command has ended a term.
     is_owned: bool,
     /// False if the database certainly has no data of this tenant.
@@ -72,9 +71,24 @@ struct Tenant {
     has_met_damage: bool,
 }
 
+/// Generation of a store in the bundle.
+#[derive(Clone, Copy, Debug)]
+struct Generation {
+    number: u32,
+    /// True if the store needs no import after a move, because it has no streams.
+    may_start_empty: bool,
+}
+
+impl Generation {
+    const fn of_streams(number: u32) -> Self {
+        Self { number, may_start_empty: false }
+    }
+}
+
 impl Tenants {
     fn entry(&mut self, tenant: &TenantId) -> &mut Tenant {
-        let new = Tenant { term: Term(0), generation: 1, is_owned: false, may_have_head: false, has_met_damage: false };
+        let generation = Generation::of_streams(1);
+        let new = Tenant { term: Term(0), generation, is_owned: false, may_have_head: false, has_met_damage: false };
         self.all.entry(tenant.clone()).or_insert(new)
     }
 
@@ -138,7 +152,11 @@ impl EncryptedStore {
     }
 
     pub(crate) fn set_generation(&self, tenant: &TenantId, generation: u32) {
-        self.tenants.lock().entry(tenant).generation = generation;
+        self.tenants.lock().entry(tenant).generation.number = generation;
+    }
+
+    pub(crate) fn set_may_start_empty(&self, tenant: &TenantId, may_start_empty: bool) {
+        self.tenants.lock().entry(tenant).generation.may_start_empty = may_start_empty;
     }
 
     pub(crate) fn tenants(&self) -> Result<Vec<TenantId>, StoreError> {
@@ -328,9 +346,12 @@ fn not_stored(tenant: &TenantId) -> StoreError {
 fn check_generation(
     tenant: &TenantId,
     head: Option<TenantHead>,
-    generation: u32,
+    Generation { number: generation, may_start_empty }: Generation,
 ) -> Result<Option<TenantHead>, StoreError> {
     let stored = head.as_ref().map_or(1, |head| head.generation);
+    if may_start_empty && stored < generation && !head.as_ref().is_some_and(TenantHead::has_rows) {
+        return Ok(None);
+    }
     let is_closed = head.as_ref().is_some_and(|head| head.is_closed);
     if (stored == generation && !is_closed) || guard::off(Guard::Generation) {
         return Ok(head.filter(TenantHead::has_rows));

@@ -155,6 +155,11 @@ impl Local {
         self.encrypted.set_generation(tenant, generation);
     }
 
+    /// Sets whether a tenant without rows may start in any generation. A store with streams must wait for their import.
+    pub fn set_may_start_empty(&self, tenant: &TenantId, may_start_empty: bool) {
+        self.encrypted.set_may_start_empty(tenant, may_start_empty);
+    }
+
     /// Returns true if the home must refuse new messages, without I/O. The value is at most a second old.
     pub fn is_full(&self) -> bool {
         self.encrypted.tables.is_full()

@@ -1,13 +1,10 @@
-//! Internal subjects that MQTT sessions use besides their topics, and the encoding in which they exchange retained
-//! messages with the *home*, the broker that stores their tenant's streams.
+//! Internal subjects and headers that MQTT sessions use besides their topics.
 //!
 //! The retained message of the name `a.b` is stored as `$MQTT.retained.a.b`. A tenant's rules see such a name without
 //! the prefix, in every protocol. Otherwise a denied name could be read or forged through the stream.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
-
-use bytes::{Buf as _, BufMut as _};
 
 use crate::hash::fnv1a;
 use crate::name::{Class, INBOX_TOKEN, Label, QueueGroup, RawFilter};
@@ -21,16 +18,6 @@ pub const RETAINED_STREAM: &str = "MQTT_retained";
 
 /// Prefix of the subjects in [`RETAINED_STREAM`].
 pub const RETAINED_PREFIX: &str = "$MQTT.retained.";
-
-/// Request that stores or deletes a retained message. Its payload is one [`Retained`], and may end with a
-/// [`message::Provenance`].
-pub const RETAIN_REQUEST: &str = "$JS.API.GLOCAL.MQTT.RETAIN";
-
-/// Request for a [`Page`]. Its payload is a [`PageRequest`].
-pub const PAGE_REQUEST: &str = "$JS.API.GLOCAL.MQTT.PAGE";
-
-/// Number of filters that a [`PageRequest`] can have. Homes ignore further ones.
-pub const PAGE_FILTERS: usize = 2;
 
 /// Prefix of the reply subjects on which a store responds to an MQTT session. They need no subscription.
 pub const REPLY_PREFIX: &str = "$MQTT.answer.";
@@ -119,123 +106,6 @@ pub fn session_group() -> &'static QueueGroup {
     &GROUP
 }
 
-/// Retained message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Retained<'m> {
-    /// Name without [`RETAINED_PREFIX`].
-    pub name: &'m str,
-    /// Header block, or empty.
-    pub headers: &'m [u8],
-    /// Payload. An empty one deletes the message.
-    pub payload: &'m [u8],
-    /// Seconds since the message was stored.
-    pub age_seconds: u32,
-}
-
-impl<'m> Retained<'m> {
-    /// Returns the size of a [`Page`] with only this message, in bytes.
-    pub const fn page_bytes(&self) -> usize {
-        // The page's header has a version and two sequences. The message has its age and three lengths.
-        1 + 2 * size_of::<u64>() + 4 * size_of::<u32>() + self.name.len() + self.headers.len() + self.payload.len()
-    }
-
-    /// Appends the age, and then the name, the headers and the payload, each with a length prefix.
-    pub fn encode_into(&self, out: &mut Vec<u8>) {
-        out.put_u32(self.age_seconds);
-        for part in [self.name.as_bytes(), self.headers, self.payload] {
-            out.put_u32(u32::try_from(part.len()).unwrap_or(u32::MAX));
-            out.put_slice(part);
-        }
-    }
-
-    /// Takes a message from the front of `rest`. Returns `None` if there is no complete one.
-    pub fn take(rest: &mut &'m [u8]) -> Option<Self> {
-        let age_seconds = rest.try_get_u32().ok()?;
-        let mut part = || {
-            let length = rest.try_get_u32().ok()?;
-            rest.split_off(..length as usize)
-        };
-        Some(Self { name: std::str::from_utf8(part()?).ok()?, headers: part()?, payload: part()?, age_seconds })
-    }
-}
-
-/// Range of sequences in [`RETAINED_STREAM`] that a reader has yet to see.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct UnreadRange {
-    /// First sequence.
-    pub first: u64,
-    /// Last sequence. Later messages reach the reader's subscription.
-    pub last: u64,
-}
-
-impl UnreadRange {
-    /// Range of the first request.
-    pub const ALL: Self = Self { first: 1, last: u64::MAX };
-
-    /// Returns true if nothing is left.
-    pub const fn is_empty(self) -> bool {
-        self.first > self.last
-    }
-
-    /// First byte of requests and pages. It distinguishes a page from an error of the home, which is JSON.
-    const VERSION: u8 = 1;
-
-    fn encode(self, rest: &[u8]) -> Vec<u8> {
-        [&[Self::VERSION][..], &self.first.to_be_bytes(), &self.last.to_be_bytes(), rest].concat()
-    }
-
-    fn decode(bytes: &[u8]) -> Option<(Self, &[u8])> {
-        let mut rest = bytes.strip_prefix(&[Self::VERSION])?;
-        let unread = Self { first: rest.try_get_u64().ok()?, last: rest.try_get_u64().ok()? };
-        Some((unread, rest))
-    }
-}
-
-/// Request for the next retained messages of a subscription.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PageRequest<'r> {
-    /// Sequences to search.
-    pub unread: UnreadRange,
-    /// One or two filters without [`RETAINED_PREFIX`], separated by a space.
-    pub filters: &'r str,
-}
-
-impl<'r> PageRequest<'r> {
-    /// Returns the payload of the request.
-    pub fn encode(&self) -> Vec<u8> {
-        self.unread.encode(self.filters.as_bytes())
-    }
-
-    /// Reads the payload of a request.
-    #[must_use]
-    pub fn decode(payload: &'r [u8]) -> Option<Self> {
-        let (unread, filters) = UnreadRange::decode(payload)?;
-        Some(Self { unread, filters: std::str::from_utf8(filters).ok()? })
-    }
-}
-
-/// Response to a [`PageRequest`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Page<'p> {
-    /// Range for the next request.
-    pub unread: UnreadRange,
-    /// Concatenated messages, see [`Retained::take`].
-    pub messages: &'p [u8],
-}
-
-impl<'p> Page<'p> {
-    /// Returns the payload of the response.
-    pub fn encode(&self) -> Vec<u8> {
-        self.unread.encode(self.messages)
-    }
-
-    /// Parses the payload of a response. Returns `None` for an error response.
-    #[must_use]
-    pub fn decode(payload: &'p [u8]) -> Option<Self> {
-        UnreadRange::decode(payload).map(|(unread, messages)| Self { unread, messages })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -254,18 +124,5 @@ mod tests {
             let [name, stored] = [&name, &stored].map(|text| RawName::parse(text.as_bytes()).unwrap());
             prop_assert_eq!(retained_names(&filter).is_some_and(|seen| seen.matches(name)), filter.matches(stored));
         }
-    }
-
-    #[test]
-    fn a_page_returns_unchanged_and_a_cut_one_has_no_message() {
-        let message = Retained { name: "a.b", headers: b"h", payload: b"42", age_seconds: 7 };
-        let mut messages = Vec::new();
-        message.encode_into(&mut messages);
-        let page = Page { unread: UnreadRange { first: 3, last: 9 }, messages: &messages };
-        assert_eq!(page.encode().len(), message.page_bytes());
-        assert_eq!(Page::decode(&page.encode()), Some(page));
-        assert_eq!(Retained::take(&mut &messages[..]), Some(message));
-        assert!((0..messages.len()).all(|end| Retained::take(&mut &messages[..end]).is_none()));
-        assert_eq!(Page::decode(br#"{"error":{"code":400}}"#), None);
     }
 }

@@ -108,7 +108,6 @@ impl Tenant {
     pub fn new(key: TenantKey, section: Arc<Section>, pool: &Arc<Pool>, sweeps: &Arc<Sweeps>) -> Self {
         let memory = pool.open(key);
         memory.set_own_max(section.memory_bytes);
-        memory.set_limits_identities(section.mqtt().is_some());
         let replies = ReplyRoutes::charged_to(Arc::clone(&memory));
         let state = TenantState {
             id: section.tenant.clone(),
@@ -423,7 +422,6 @@ impl Tenants {
                 tenant.readditions.fetch_add(1, Ordering::Release);
             }
             tenant.memory.set_own_max(section.memory_bytes);
-            tenant.memory.set_limits_identities(section.mqtt().is_some());
             tenant.seal.renew(&section);
             tenant.section.store(section);
         }

@@ -167,8 +167,6 @@ pub const MQTT_TIMEOUT_MS_MAX: u64 = 1_000;
 /// Longest wait of a native publish for other brokers if a session store keeps it for them, in milliseconds. Commands
 /// wait longer.
 pub const MQTT_QUEUED_ACK_MS_MAX: u64 = 3_000;
-/// Longest wait for the home to store a retained message, in milliseconds. The publish is then acknowledged anyway.
-pub const MQTT_RETAIN_MS_MAX: u64 = 5_000;
 /// Time for which a broker remembers the unacknowledged publishes of a clean session after a refusal, in milliseconds.
 /// Paho waits up to two minutes before it reconnects.
 pub const MQTT_REPEAT_MS_MAX: u64 = 600_000;

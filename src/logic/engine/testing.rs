@@ -97,6 +97,7 @@ pub(crate) fn link_key(number: usize) -> LinkMessage {
 pub(crate) struct Node {
     pub(crate) shared: Arc<Shared>,
     pub(crate) parked_sessions: Arc<crate::session::mqtt::ParkedSessions>,
+    pub(crate) stub_store: parking_lot::Mutex<Option<crate::session::mqtt::testing::StubStore>>,
     pub(crate) driver: Driver,
     /// Numbers of this node's edges, in the order of their keys.
     pub(crate) edges: Vec<usize>,
@@ -148,6 +149,7 @@ impl Node {
             driver: Driver::new(control, Arc::clone(&shared)),
             shared,
             parked_sessions: Arc::default(),
+            stub_store: parking_lot::Mutex::default(),
             edges: numbers,
             now: NOW,
             flushes_max: usize::MAX,

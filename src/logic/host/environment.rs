@@ -154,7 +154,14 @@ pub enum JobResult {
 #[derive(Debug)]
 pub enum Effect {
     /// The database must open a tenant's rows only if they have this generation.
-    Generation(TenantId, u32),
+    Generation {
+        /// Owner of the rows.
+        tenant: TenantId,
+        /// Generation of its store here.
+        generation: u32,
+        /// True if a store without rows need not wait for an import, because it has no streams.
+        may_start_empty: bool,
+    },
     /// True if the database should keep its work short, because tenants with little work share it with a backlog.
     ShouldYield(bool),
     /// True if a cell lists this broker, so that it may take the database over.

@@ -1,6 +1,6 @@
 //! Hosts the stores of a broker: connects [`Home`], which makes the decisions about stored messages, to the engine,
-//! which routes them. It does so for each tenant whose *home* (main store) or *site* (further store) this broker is,
-//! according to the tenant's signed rules.
+//! which routes them. It does so for each tenant whose *home* (main store), *site* (further store) or *session store*
+//! (only for MQTT) this broker is, according to the tenant's signed rules.
 //!
 //! [`Host`] does no I/O, so the broker and the simulator run the same code. It waits for neither the database nor the
 //! control plane: it starts a [`Job`] in its [`Environment`], and the job's result is further input.
@@ -88,6 +88,8 @@ pub struct Host<E> {
     opening: BTreeSet<TenantKey>,
     /// Tenants with stored rows that are opened next.
     unopened: BTreeSet<TenantKey>,
+    /// Tenants whose session store has no rows. It opens when its first MQTT client connects.
+    dormant: BTreeSet<TenantKey>,
     /// Tenants that have left `unopened`, and whose routing tables are still marked as unopened.
     marked: BTreeSet<TenantKey>,
     /// Number of running listings of the store's tenants, and of markings that are not in force yet.
@@ -128,6 +130,7 @@ impl<E: Environment> Host<E> {
             retries: Retries::default(),
             opening: BTreeSet::new(),
             unopened: BTreeSet::new(),
+            dormant: BTreeSet::new(),
             marked: BTreeSet::new(),
             listings: 0,
             unmarkings: 0,

@@ -62,6 +62,10 @@ impl Permissions for SenderPermissions {
         self.caller.check_store(self.authority.shared()).is_ok()
     }
 
+    fn is_session_store(&self) -> bool {
+        self.caller.is_session_store(self.authority.shared())
+    }
+
     fn usage(&self) -> Option<&glocal_core::usage::Tally> {
         Some(self.caller.tenant().usage())
     }

@@ -68,7 +68,7 @@ impl<E: Environment> Host<E> {
 
     /// Returns the usage of this broker's sites.
     pub fn site_bytes(&self) -> SiteBytes {
-        let sites = self.served.iter().filter(|(_, served)| served.site.is_some());
+        let sites = self.served.iter().filter(|(_, served)| served.site.is_some() && served.has_streams);
         sites.map(|(key, _)| (*key, self.home.totals_of(*key).map(|totals| totals.bytes))).collect()
     }
 

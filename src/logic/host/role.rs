@@ -90,7 +90,7 @@ impl<E: Environment> Host<E> {
         let mut cell = None;
         for tenant in shared.tenants().iter() {
             let section = tenant.section();
-            let Some(store) = section.store_at(&shared.node) else { continue };
+            let Some(store) = section.any_store_at(&shared.node) else { continue };
             if cell.is_none() && store.terms.home.is_cell() {
                 cell = Some(store.terms.home.clone());
             }

@@ -1,11 +1,10 @@
 //! Applies the notices of the tenants' MQTT session stores, such as changed subscriptions, to the broker's routing.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
+use glocal_core::access::bundle::Store;
 use glocal_core::keys::TenantKey;
 use glocal_core::mqtt::stored::{Attachment, Event, Notice, StoreState};
-use glocal_core::tenant::Tenant;
 use glocal_engine::driver::Command;
 
 use crate::{Effect, Environment, Host, JobResult};
@@ -29,38 +28,45 @@ impl Interests {
 }
 
 impl<E: Environment> Host<E> {
-    /// Returns true if this broker stores the MQTT sessions of a tenant.
-    pub(crate) fn stores_sessions(&self, tenant: &Tenant) -> bool {
-        let section = tenant.section();
-        section.mqtt().is_some() && self.store_in(&section).is_some()
-    }
-
     /// Marks the MQTT session stores that are not open yet as opening, so that publishers wait for them. Turns off
     /// those that this broker does not serve.
-    pub(crate) fn review_session_stores(&self) {
+    pub(crate) fn review_session_stores(&mut self) {
         for tenant in self.shared.tenants().iter() {
-            if !self.stores_sessions(tenant) {
+            let key = tenant.key();
+            let section = tenant.section();
+            let store = self.store_in(&section);
+            if store.is_none_or(|store| store.has_streams) {
+                self.dormant.remove(&key);
+            }
+            let has_state = self.served.contains_key(&key) || self.dormant.contains(&key);
+            if store.is_none() {
                 tenant.set_session_store(StoreState::Off);
-            } else if !self.served.contains_key(&tenant.key()) && tenant.session_store() != StoreState::Open {
+            } else if !has_state && tenant.session_store() != StoreState::Open {
                 tenant.set_session_store(StoreState::Opening);
             }
         }
     }
 
-    /// Marks the session stores of tenants without rows as open. They have no sessions, so a message need not load
-    /// them.
-    pub(crate) fn open_empty_session_stores(&self, stored: &[TenantKey]) {
-        let is_empty = |tenant: &&Arc<Tenant>| {
-            let key = tenant.key();
-            let is_home = self.store_in(&tenant.section()).is_some_and(|store| store.site.is_none());
-            is_home && !self.served.contains_key(&key) && stored.binary_search(&key).is_err()
-        };
+    /// Ends the wait for the stores without rows. A home counts as open, because it has no sessions to load. A store
+    /// without streams stays off, so that it costs nothing.
+    pub(crate) fn settle_empty_session_stores(&mut self, stored: &[TenantKey]) {
         let tenants = self.shared.tenants();
         let mut opened = BTreeSet::new();
-        for tenant in tenants.iter().filter(is_empty) {
-            if tenant.session_store() == StoreState::Opening {
-                tenant.set_session_store(StoreState::Open);
-                opened.insert(tenant.id());
+        for tenant in tenants.iter().filter(|tenant| tenant.session_store() == StoreState::Opening) {
+            let key = tenant.key();
+            if self.served.contains_key(&key) || stored.binary_search(&key).is_ok() {
+                continue;
+            }
+            match self.store_in(&tenant.section()) {
+                Some(Store { site: None, .. }) => {
+                    tenant.set_session_store(StoreState::Open);
+                    opened.insert(tenant.id());
+                }
+                Some(Store { has_streams: false, .. }) => {
+                    tenant.set_session_store(StoreState::Off);
+                    self.dormant.insert(key);
+                }
+                _ => {}
             }
         }
         if !opened.is_empty() {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{Section, Store, StreamTerms};
+use glocal_core::access::bundle::{Section, Site, Store, StreamTerms};
 use glocal_core::keys::TenantKey;
 use glocal_core::mqtt::stored::StoreState;
 use glocal_core::name::{RawFilter, SiteName, TenantId};
@@ -28,6 +28,8 @@ pub(crate) struct Served {
     pub(crate) port: Port,
     /// Name of this store; `None` for the home.
     pub(crate) site: Option<SiteName>,
+    /// False for a session store.
+    pub(crate) has_streams: bool,
     generation: u32,
     /// Value of [`glocal_core::tenant::TenantState::returns`] when the port was opened.
     returns: u32,
@@ -69,6 +71,19 @@ impl<E: Environment> Host<E> {
             return None;
         }
         served_store(section, &self.shared.node, self.role != Role::Embedded)
+    }
+
+    /// Returns true if this broker serves the home or a site of a tenant.
+    pub(crate) fn has_streams(&self, key: TenantKey) -> bool {
+        let tenants = self.shared.tenants();
+        tenants
+            .by_key(key)
+            .is_some_and(|tenant| self.store_in(&tenant.section()).is_some_and(|store| store.has_streams))
+    }
+
+    /// Returns true if the database should have streams of a tenant, and has lost them.
+    pub(crate) fn has_lost_streams(&self, tenant: &Tenant) -> bool {
+        self.environment.has_lost_streams(tenant.id()) && self.has_streams(tenant.key())
     }
 
     /// Adopts the bundle in force: closes tenants that have left, and opens those that have rows or need an import.
@@ -122,11 +137,13 @@ impl<E: Environment> Host<E> {
     }
 
     /// Returns true if an open tenant was removed from the bundle and added again, or if its store on this broker was
-    /// renamed. This task can miss the intermediate bundle.
+    /// renamed, or has gained or lost its streams. This task can miss the intermediate bundle.
     fn was_interrupted(&self, key: TenantKey) -> bool {
         let Some((tenant, _)) = self.terms(key) else { return false };
         let site = self.store_in(&tenant.section()).and_then(|store| store.site.cloned());
-        self.served.get(&key).is_some_and(|served| served.returns != tenant.readditions() || served.site != site)
+        self.served.get(&key).is_some_and(|served| {
+            served.returns != tenant.readditions() || served.site != site || served.has_streams != self.has_streams(key)
+        })
     }
 
     /// Opens a tenant, or updates its terms if it is open. Returns false if this broker is not one of its stores.
@@ -134,15 +151,23 @@ impl<E: Environment> Host<E> {
         self.skip_unopened(key);
         let Some((tenant, stream_terms)) = self.terms(key) else { return false };
         let generation = stream_terms.generation;
-        self.environment.apply(Effect::Generation(tenant.id().clone(), generation));
+        let has_streams = self.has_streams(key);
+        self.environment.apply(Effect::Generation {
+            tenant: tenant.id().clone(),
+            generation,
+            may_start_empty: !has_streams,
+        });
+        if self.dormant.remove(&key) {
+            tenant.set_session_store(StoreState::Opening);
+        }
         let mut terms = self.keeper_terms(&tenant, &stream_terms);
-        let was_open = self.served.contains_key(&key);
         let served = self.served.entry(key).or_insert_with(|| {
             self.opening.insert(key);
             Box::new(Served {
                 returns: tenant.readditions(),
                 port: Port::open(&self.shared, Arc::clone(&tenant)),
                 site: terms.sites.own.clone(),
+                has_streams,
                 generation,
                 has_read_subjects: false,
                 is_subscribing: false,
@@ -154,14 +179,9 @@ impl<E: Environment> Host<E> {
         });
         terms.permissions = Some(permissions_of(&self.authority, &served.port));
 
-        // A change of the MQTT storage takes effect only when the tenant's rows are read again.
-        let stores_sessions = terms.mqtt.is_some();
-        let has_switched = self.home.set(key, terms, tenant.memory(), self.environment.secret()) && was_open;
-        if has_switched && stores_sessions {
-            tenant.set_session_store(StoreState::Opening);
-        }
+        self.home.set(key, terms, tenant.memory(), self.environment.secret());
         // The store checks the generation of a tenant's rows when it opens them, so they must be opened again.
-        if served.generation != generation || has_switched {
+        if served.generation != generation {
             served.generation = generation;
             self.reopen(key);
         }
@@ -180,8 +200,17 @@ impl<E: Environment> Host<E> {
             ignores_replicas: self.environment.ignores_replicas(),
             compresses: section.compresses(),
         };
+        let own = self.store_in(&section).and_then(|store| store.site.cloned());
+        let session_stores = section.session_stores.iter().map(|store| &store.site.name);
+        let successor = |site: &Site| Some((SiteName::of_broker(site.broker()?), site.name.clone()));
         let sites = Sites {
-            own: self.store_in(&section).and_then(|store| store.site.cloned()),
+            session_stores: session_stores
+                .filter(|name| own.as_ref().is_none_or(|own| own == *name))
+                .cloned()
+                .collect(),
+            successors: section.sites().iter().filter(|_| own.is_none()).filter_map(successor).collect(),
+            is_isolated: section.session_store_at(&self.shared.node).is_some_and(|store| store.is_isolated),
+            own,
             all: section.sites().iter().map(|site| site.name.clone()).collect(),
             confinement: section.confinement().map(Arc::new),
             brokers: self.environment.site_brokers(&section),
@@ -193,8 +222,8 @@ impl<E: Environment> Host<E> {
             rates: tenant.ingress().limits(),
             is_draining: sites.own.as_ref().is_some_and(|site| section.pause_of(site).is_some()),
             sites,
-            retained: section.retained(),
-            mqtt: section.mqtt(),
+            mqtt: Some(section.mqtt()),
+            expects_mqtt: section.plans_mqtt(),
             permissions: None,
         }
     }
@@ -218,14 +247,23 @@ impl<E: Environment> Host<E> {
 
     /// Subscribes to the subjects of a tenant's streams. If they cannot be read, the subscriptions to known subjects
     /// stay.
-    pub(crate) fn subscribe(&mut self, tenant: TenantKey, subjects: Subjects) {
+    pub(crate) fn subscribe(&mut self, tenant: TenantKey, mut subjects: Subjects) {
+        let Some(served) = self.served.get_mut(&tenant) else { return };
         if matches!(subjects, Subjects::Unreadable)
             && let Some(state) = self.shared.tenants().by_key(tenant)
-            && self.stores_sessions(state)
         {
-            state.set_session_store(StoreState::Degraded);
+            // A session store that knows no filters would acknowledge every message without keeping it.
+            let is_blind = !served.has_streams && !served.has_read_subjects;
+            state.set_session_store(if is_blind { StoreState::Off } else { StoreState::Degraded });
         }
-        let Some(served) = self.served.get_mut(&tenant) else { return };
+        if !served.has_streams {
+            // It subscribes to no subject, so messages for streams are routed as at any other broker.
+            let Subjects::Known(filters) = &mut subjects else {
+                self.opening.remove(&tenant);
+                return;
+            };
+            filters.clear();
+        }
         match subjects {
             Subjects::Known(_) => served.has_read_subjects = true,
             Subjects::Unreadable if served.has_read_subjects => {
@@ -240,7 +278,7 @@ impl<E: Environment> Host<E> {
 
     /// Announces added and removed deliver subjects to all brokers.
     pub(crate) fn announce_deliver_subjects(&mut self, tenant: TenantKey, subjects: Vec<(Arc<str>, bool)>) {
-        let Some(served) = self.served.get_mut(&tenant) else { return };
+        let Some(served) = self.served.get_mut(&tenant).filter(|served| served.has_streams) else { return };
         served.deliver_subjects.extend(subjects);
         self.announce(tenant);
     }
@@ -269,8 +307,8 @@ impl<E: Environment> Host<E> {
         let mut commands = Vec::new();
         match served.wanted.take() {
             Some(Subjects::Known(filters)) => {
-                let are_lost =
-                    shared.tenants().by_key(tenant).is_some_and(|state| self.environment.has_lost_streams(state.id()));
+                let is_lost = |state: &Arc<Tenant>| self.environment.has_lost_streams(state.id());
+                let are_lost = served.has_streams && shared.tenants().by_key(tenant).is_some_and(is_lost);
                 commands.extend(served.port.set_lost_streams(are_lost));
                 commands.extend(served.port.subscribe(shared, Some(&filters)));
             }

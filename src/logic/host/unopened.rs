@@ -35,11 +35,11 @@ impl<E: Environment> Host<E> {
             .filter(|tenant| tenant.section().store_at(node).is_some_and(|store| store.terms.generation > 1));
         stored.extend(moved.map(|tenant| tenant.key()));
         // A tenant whose streams are lost is opened, too, so that publishers learn of the loss.
-        let lost = tenants.iter().filter(|tenant| self.environment.has_lost_streams(tenant.id()));
+        let lost = tenants.iter().filter(|tenant| self.has_lost_streams(tenant));
         stored.extend(lost.map(|tenant| tenant.key()));
         stored.sort_unstable();
         stored.dedup();
-        self.open_empty_session_stores(&stored);
+        self.settle_empty_session_stores(&stored);
         self.mark(stored);
         self.listings -= 1;
     }
@@ -65,7 +65,9 @@ impl<E: Environment> Host<E> {
         stored.retain(|key| !is_open(key) && !self.unopened.contains(key));
         stored.retain(|key| self.terms(*key).is_some());
 
-        let commands = mark_commands(&stored, true);
+        // A store without streams must not attract their messages.
+        let with_streams: Vec<_> = stored.iter().copied().filter(|key| self.has_streams(*key)).collect();
+        let commands = mark_commands(&with_streams, true);
         self.environment.start(Job::Apply { tenant: None, commands, done: JobResult::Marked(stored) });
     }
 

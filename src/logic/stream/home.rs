@@ -164,10 +164,9 @@ impl Default for Home {
 }
 
 impl Home {
-    /// Adds a tenant, or changes its terms. `secret` is a random number for a tenant without rows. Returns true if the
-    /// store begins or ceases to keep MQTT sessions. The caller must then [reopen](Self::reopen) a tenant that it had.
-    pub fn set(&mut self, tenant: TenantKey, terms: Terms, memory: &Arc<Account>, secret: u128) -> bool {
-        let Terms { quota, weight, rates, sites, is_draining, retained, mqtt, permissions } = terms;
+    /// Adds a tenant, or changes its terms. `secret` is a random number for a tenant without rows.
+    pub fn set(&mut self, tenant: TenantKey, terms: Terms, memory: &Arc<Account>, secret: u128) {
+        let Terms { quota, weight, rates, sites, is_draining, mqtt, expects_mqtt, permissions } = terms;
         let member = self
             .members
             .entry(tenant)
@@ -179,11 +178,12 @@ impl Home {
         keeper.quota = quota;
         keeper.set_rates(rates);
         keeper.set_sites(sites);
-        keeper.set_retained(retained);
         if let Some(permissions) = permissions {
             keeper.set_permissions(permissions);
         }
-        keeper.set_mqtt(mqtt)
+        if let Some(terms) = mqtt {
+            keeper.set_mqtt(terms, expects_mqtt);
+        }
     }
 
     /// Sets whether a tenant's site, or its home for `None`, is reachable. The default is true. Each call with `true`

@@ -35,7 +35,6 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use glocal_core::home::EVENT_PREFIX;
 use glocal_core::jetstream::ApiError;
-use glocal_core::mqtt::RETAIN_REQUEST;
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 use glocal_core::usage::{Figure, Volume};
@@ -451,9 +450,9 @@ impl Keeper {
         if operation.is_request() {
             self.requests.refused += 1;
         }
-        // The publisher of a message without a reply subject, or of a retained will, never learns of the refusal. The
-        // loss is therefore counted for the log and the metrics.
-        if (operation.is_message() && operation.reply.is_none()) || *operation.subject == *RETAIN_REQUEST {
+        // The publisher of a message without a reply subject never learns of the refusal. The loss is therefore
+        // counted for the log and the metrics.
+        if operation.is_message() && operation.reply.is_none() {
             self.lost.count_refused(operation);
         }
         if operation.is_publish()

@@ -21,14 +21,8 @@ pub const SUBJECT_CONSUMERS_MAX: usize = 256;
 /// Size of the deliveries that a consumer with `flow_control` sends before the client's first response, in bytes.
 pub const UNANSWERED_BYTES_MIN: u64 = 2 * 1024 * 1024;
 
-/// Size at which a page of retained messages is full, in bytes.
-pub const MQTT_PAGE_BYTES: usize = 64 * 1024;
-
 /// Estimated memory of one filter in a session store and in the routing table, without its text, in bytes.
 pub const MQTT_STORED_FILTER_BYTES: u64 = 1024;
-/// Delay before the home delivers the current value again after a stale message, in milliseconds. The live copy of the
-/// stale message arrives meanwhile.
-pub const MQTT_STALE_REPEAT_MS: u64 = 1_000;
 /// Maximum number of entries or receivers that a session store handles in one step.
 pub const MQTT_STEP_ITEMS_MAX: usize = 64;
 /// Cost after which a step stops appending a message to further queues.

@@ -137,7 +137,7 @@ fn inputs_of_a_home_have_a_text_form_and_reach_every_kind_of_turn() {
         assert_eq!(input.to_string().parse::<store::Input>().as_ref(), Ok(&input));
     }
     let text = "store 1 archive ; 1 stream republish=1 count=1 size=100 ; 1 copy ; 2 consumer ; 3 sub ; 9 pub kind=1 headers=1 ; \
-                1 batch count=3 ; 1 pull count=7 ; 2 ack kind=1 ; 2 retain ; 1 page ; 1 get ; 1 info kind=1 ; 1 list ; 1 restart ; \
+                1 batch count=3 ; 1 pull count=7 ; 2 ack kind=1 ; 1 get ; 1 info kind=1 ; 1 list ; 1 restart ; \
                 1 update kind=3 ; 1 purge kind=1 ; 1 wait ; 1 delete";
     let mut kinds = Vec::new();
     let refusals = store::run(&text.parse().unwrap(), &mut |kind, turn| kinds.push((kind, turn()))).unwrap();

@@ -1,10 +1,8 @@
 //! The guarantees of stored MQTT sessions, with the engine and the stores running together in a random mesh.
 //!
-//! Each seed has outages, crashes, failed commits and devices that sleep. In some seeds, the bundle that turns stored
-//! sessions on reaches each broker at another time, or a new site is cut off before its first contact with the home.
+//! Each seed has outages, crashes, failed commits and devices that sleep. In some seeds, a bundle that adds a store or
+//! makes it a site reaches each broker at another time, or a new store is cut off before its first contact with the home.
 
-use glocal_core::access::bundle::MqttTerms;
-use glocal_core::limits::MQTT_OVERLAP_MS;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::{Qos, Version};
 
@@ -34,10 +32,12 @@ const RESTING_PACE_MICROS: usize = 150_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Start {
     Settled,
-    /// Sessions are in memory, and each broker gets the bundle that stores them within a few seconds.
-    LateBundles,
-    /// This site has never reached another broker.
-    NewSite(usize),
+    /// Each broker gets the bundle with the session store of this broker within a few seconds.
+    LateStore(usize),
+    /// The same for a bundle that makes this session store a site.
+    LateSite(usize),
+    /// This store has never reached another broker.
+    NewStore(usize),
 }
 
 /// A fault with its broker, edge or device.
@@ -56,13 +56,16 @@ impl Fabric {
         let nodes = random.between(2, 4);
         let mut plan = Plan::fixed(&graph::draw(&mut random, nodes), &[1]);
         // The other brokers only relay.
-        plan.sites = (1..nodes).filter(|node| *node == nodes - 1 || random.chance(70)).collect();
-        let start =
-            *random.pick(&[Start::Settled, Start::Settled, Start::LateBundles, Start::NewSite(nodes - 1)]).unwrap();
-        plan.mqtt = (start != Start::LateBundles).then(MqttTerms::default);
+        let last = nodes - 1;
+        let stores: Vec<_> = (0..nodes).filter(|node| [0, last].contains(node) || random.chance(70)).collect();
+        let starts =
+            [Start::Settled, Start::Settled, Start::LateStore(last), Start::LateSite(last), Start::NewStore(last)];
+        let start = *random.pick(&starts).unwrap();
+        let planned = stores[1..].iter().filter(|node| start != Start::LateStore(**node));
+        (plan.sites, plan.session_stores) =
+            planned.partition(|node| start != Start::LateSite(**node) && random.chance(40));
 
         let mut fabric = Self::start(World::of(plan, random)?)?;
-        let stores = fabric.stores();
         for number in 0..fabric.world.random.between(stores.len(), 6) {
             let random = &mut fabric.world.random;
             let version = *random.pick(&[Version::V3, Version::V5]).unwrap();
@@ -75,7 +78,8 @@ impl Fabric {
     }
 
     fn stores(&self) -> Vec<usize> {
-        [0].into_iter().chain(self.world.plan.sites.iter().copied()).collect()
+        let Plan { sites, session_stores, .. } = &self.world.plan;
+        [0].iter().chain(sites).chain(session_stores).copied().collect()
     }
 
     /// Waits for rest, and then counts the subscriptions at these brokers as known everywhere.
@@ -105,25 +109,32 @@ impl Fabric {
         Ok(())
     }
 
+    /// Gives the plan's bundle to one broker after the other, while the devices publish.
+    fn spread_bundle(&mut self) -> Result<(), Violation> {
+        let mut nodes: Vec<_> = (0..self.disks.len()).collect();
+        while !nodes.is_empty() {
+            let millis = self.world.random.between(0, 3_000);
+            self.publish_for(millis)?;
+            let node = nodes.swap_remove(self.world.random.below(nodes.len()));
+            self.give_bundle(node);
+        }
+        self.publish_for(3_000)
+    }
+
     fn begin(&mut self, start: Start) -> Result<(), Violation> {
         match start {
             Start::Settled => {}
-            Start::LateBundles => {
-                self.rest(|_| true)?;
-                let mut nodes: Vec<_> = (0..self.disks.len()).collect();
-                while !nodes.is_empty() {
-                    let millis = self.world.random.between(0, 1_500);
-                    self.publish_for(millis)?;
-                    let node = nodes.swap_remove(self.world.random.below(nodes.len()));
-                    self.store_sessions(node);
-                }
-                self.publish_for(3_000)?;
-                // A session that has moved to its store still takes live copies, which an outage can lose or reorder.
-                self.rest(|_| true)?;
-                self.world.sleep(self.world.now.plus_millis(MQTT_OVERLAP_MS));
-                self.ordered_since = self.world.now;
+            Start::LateStore(node) => {
+                self.world.plan.session_stores.push(node);
+                self.spread_bundle()?;
             }
-            Start::NewSite(site) => {
+            Start::LateSite(node) => {
+                self.rest(|_| true)?;
+                self.world.plan.session_stores.retain(|other| *other != node);
+                self.world.plan.sites.push(node);
+                self.spread_bundle()?;
+            }
+            Start::NewStore(site) => {
                 // The last broker of a mesh is never the only path between two others.
                 for edge in 0..self.world.plan.edges.len() {
                     if self.world.plan.edges[edge].ends.contains(&site) {
@@ -199,7 +210,7 @@ impl Fabric {
         self.add_probes();
         self.rest(|_| false)?;
         check_values(&self.devices, self.devices.last().unwrap())?;
-        self.devices.iter().map(|device| check_messages(&self.devices, device, self.ordered_since)).sum()
+        self.devices.iter().map(|device| check_messages(&self.devices, device)).sum()
     }
 }
 

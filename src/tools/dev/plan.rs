@@ -100,7 +100,6 @@ resigner = "off"
 leaf_days = 825
 bundle_days = 825
 max_payload = "2 MiB"
-mqtt = {{ stored = true }}
 
 [[region]]
 name = "dev"

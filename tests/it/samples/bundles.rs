@@ -179,14 +179,14 @@ fn has_the_sections_of_the_second_layout(sample: &Sample) {
     }
     if sample.is_since(V0_7) {
         // These were the defaults of the releases.
-        acme.set_mqtt(Some(MqttTerms {
+        acme.set_mqtt(MqttTerms {
             session_seconds: 30 * 86_400,
             backlog_messages: 100_000,
             backlog_bytes: 64 * MIB,
             queues_percent: 25,
             retained_percent: 25,
             retained_agent_percent: 25,
-        }));
+        });
     }
     if sample.is_since(V0_10) {
         acme.set_edge_traffic(&planned_traffic());
@@ -319,7 +319,7 @@ fn has_the_extensions_6_to_11(release: &str) {
     let acme = sample.section("acme");
     assert_eq!(acme.extensions.iter().map(|extension| extension.kind).collect::<Vec<_>>(), [5, 7, 8, 9, 10, 11]);
     assert_eq!(acme.critical_types(), [5, 8]);
-    let terms = acme.mqtt().unwrap();
+    let terms = acme.mqtt();
     assert_eq!((terms.session_seconds, terms.backlog_messages, terms.backlog_bytes), (7 * 86_400, 5000, 8 * MIB));
     assert_eq!([terms.queues_percent, terms.retained_percent, terms.retained_agent_percent], [30, 20, 40]);
     let [rule] = &acme.rules[..] else { panic!("{:?}", acme.rules) };
@@ -346,8 +346,7 @@ fn a_site_stays_paused_for_its_removal() {
 #[test]
 fn the_extensions_13_and_14_have_the_contents_of_the_plan() {
     let beta = Sample::further(V0_9, "devices").section("beta");
-    assert!(beta.mqtt().is_none());
-    assert_eq!([beta.retained().percent, beta.retained().agent_percent], [15, 35]);
+    assert_eq!([beta.mqtt().retained_percent, beta.mqtt().retained_agent_percent], [15, 35]);
     assert!(beta.confines_sites());
 }
 

@@ -115,13 +115,13 @@ pub(crate) async fn ask_for_earlier_run(config: &Config, wait: &RefCell<Wait>) {
     }
 }
 
-/// Returns the controller if the bundle file names this broker as a home or a site. Invalid files yield `None`, because
+/// Returns the controller if the bundle file names this broker as a store. Invalid files yield `None`, because
 /// the start reports them later.
 fn controller_of_store(config: &Config) -> Option<Controller> {
     let now = unix_now();
     let roots = roots_before_start(config)?;
     let file = read_bundle_file(&config.bundle, &roots, 0, now).ok()?;
-    file.pieces.iter().find_map(|piece| piece.section.store_at(&config.node))?;
+    file.pieces.iter().find_map(|piece| piece.section.any_store_at(&config.node))?;
     credentials::controller(config, &credentials(config, &roots).ok()?).ok()
 }
 

@@ -1,6 +1,5 @@
 //! The tenants that each broker serves.
 
-use glocal_core::access::bundle::Section;
 use glocal_fabric::plan::tenants_of;
 use glocal_fabric::words::join;
 
@@ -64,9 +63,7 @@ fn a_plan_without_lists_keeps_its_meaning() {
     let with_lists = fabric.directory.applied().unwrap();
     fabric.apply(&without_lists(&fabric)).unwrap();
     assert_eq!(served(&fabric, "plant/x"), "acme, beta");
-    let mut section = Section::clone(fabric.directory.bundle().unwrap().section("beta").unwrap());
-    section.set_mqtt(None);
-    assert_eq!(section.extensions, []);
+    assert_eq!(fabric.directory.bundle().unwrap().section("beta").unwrap().extensions, []);
     let lost = removals(&fabric.directory.applied().unwrap(), &with_lists);
     assert_eq!(lost, ["acme from broker plant/b1", "beta from broker plant/x"]);
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, GrantAccess, Home};
+use glocal_core::access::bundle::{AgentRule, EdgeTerms, Grant, GrantAccess, Home, MqttTerms};
 use glocal_core::limits::{
     AGENT_RULES_MAX, CLASS_WEIGHT_MAX, EDGE_CAP_BYTES_MIN, MAX_PAYLOAD_BYTES_CEILING, MAX_PAYLOAD_BYTES_DEFAULT,
     MEMORY_BYTES_MAX, NODES_MAX, PLAN_BYTES_MAX, RATE_BURST_MS_MAX, RATE_BYTES_MAX, RATE_MESSAGES_MAX, REVOCATIONS_MAX,
@@ -129,6 +129,7 @@ fn read_root(root: &Reader<'_>, source: PlanOrigin) -> Option<Plan> {
     check_sealed(root, &plan);
 
     plan.omitted = Omitted::of(root, &plan);
+    plan.add_homes_for_mqtt();
     warn_of_loopback(root, &plan);
     plan.warnings = root.at.findings().take_warnings();
     Some(plan)
@@ -218,7 +219,7 @@ fn read_tenants<'a>(
     operator: Option<&TenantId>,
 ) -> Vec<(TenantPlan, StoreKeys<'a>)> {
     let mut seen = BTreeSet::new();
-    let mqtt = read_mqtt(root, None);
+    let mqtt = read_mqtt(root, MqttTerms::default());
     read_tables(root, "tenant", TENANTS_MAX, |table| {
         let id = table.required("id").and_then(|id| id.declaration(namespace_name));
         let is_shared = id.as_ref().is_some_and(|id| id.value.is_shared());
@@ -242,7 +243,6 @@ fn read_tenants<'a>(
         let administrators = read_administrators(root, table, &named, is_operator);
         let home = read_home(table, nodes);
         let (sites, brokers) = read_sites(table, nodes);
-        let mqtt = read_mqtt(table, Some(mqtt));
         let plan = TenantPlan {
             sites,
             name: table.string("name").map(|name| name.value),
@@ -250,8 +250,7 @@ fn read_tenants<'a>(
             administrators: distinct(&administrators, "administrator"),
             weight: table.number("weight", 1..=TENANT_WEIGHT_MAX).unwrap_or(1),
             regions: distinct(&named, "region"),
-            mqtt: mqtt.terms(),
-            retained: mqtt.retained(),
+            mqtt: read_mqtt(table, mqtt),
             compress: table.flag("compress"),
             confines_sites: table.flag("confine_sites").unwrap_or(false),
             ca: read_ca(table),

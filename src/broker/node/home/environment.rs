@@ -134,7 +134,10 @@ impl Environment for Jobs {
     fn apply(&mut self, effect: Effect) {
         let Context { streams, ops, .. } = &*self.context;
         match effect {
-            Effect::Generation(tenant, generation) => streams.store().set_generation(&tenant, generation),
+            Effect::Generation { tenant, generation, may_start_empty } => {
+                streams.store().set_generation(&tenant, generation);
+                streams.store().set_may_start_empty(&tenant, may_start_empty);
+            }
             Effect::ShouldYield(should_yield) => streams.store().set_should_yield(should_yield),
             Effect::Candidate(is_candidate) => streams.store().set_candidate(is_candidate),
             Effect::Removed(tenant, removal) => ops.removals.record(&tenant, *removal),

@@ -111,16 +111,16 @@ fn unreported_missing_files(config: &Config, known: &[StartError]) -> Vec<Proble
     further
 }
 
-/// Returns true if the bundle makes this broker a home or a site of any tenant.
+/// Returns true if the bundle makes this broker a store of any tenant.
 fn is_store_in(config: &Config, bundle: &Bundle) -> bool {
-    bundle.sections().any(|section| section.store_at(&config.node).is_some())
+    bundle.sections().any(|section| section.any_store_at(&config.node).is_some())
 }
 
 /// Returns a warning for the first tenant whose home or site names this broker, but does not fit its store.
 fn cell_remark(config: &Config, bundle: &Bundle) -> Option<Note> {
     let has_database = config.stream_store.is_some();
     let text = bundle.sections().find_map(|section| {
-        let reason = glocal_host::placement::store_mismatch(&section.store_at(&config.node)?, has_database)?;
+        let reason = glocal_host::placement::store_mismatch(&section.any_store_at(&config.node)?, has_database)?;
         Some(format!("streams of '{}': {reason}", section.tenant))
     })?;
     Some(Note { is_warning: true, problem: Problem::new(Location::file(&config.file), "stream_store", text) })

@@ -204,7 +204,7 @@ fn take_edge_bytes(context: &Context) -> BTreeMap<TenantKey, BTreeMap<String, u6
 fn stored_bytes(context: &Context, survey: &Survey, tenant: &Tenant) -> Option<(String, u64)> {
     let bytes = survey.storage(tenant.key()).map(|storage| storage.bytes).filter(|bytes| *bytes > 0)?;
     let section = tenant.section();
-    Some((SiteName::store_name(section.store_at(&context.shared.node)?.site).to_owned(), bytes))
+    Some((SiteName::store_name(section.any_store_at(&context.shared.node)?.site).to_owned(), bytes))
 }
 
 impl State {

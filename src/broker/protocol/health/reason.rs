@@ -96,6 +96,8 @@ catalogue! {
     RootKey in Enrolment;
     /// The plan advertises a port that the broker's configuration lacks.
     PortClosed in Enrolment;
+    /// The broker's configuration has an MQTT port that the plan lacks, so the broker has no store for its sessions.
+    PortUnplanned in Enrolment;
     /// The operating system refuses something that makes the broker faster.
     System in System;
     /// The broker's clock differs from its controller's.

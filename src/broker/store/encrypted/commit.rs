@@ -11,7 +11,7 @@ use glocal_core::name::TenantId;
 use glocal_stream::key::Kind;
 use glocal_stream::store::{CommitError, TenantChanges};
 
-use super::{EncryptedStore, Writer, check_generation, seal_rows};
+use super::{EncryptedStore, Generation, Writer, check_generation, seal_rows};
 use crate::edit::Edit;
 use crate::embedded::UnlinkedValues;
 use crate::heads::TenantHead;
@@ -134,7 +134,7 @@ impl EncryptedStore {
         new_tenants: &mut NewTenants,
         tenant: &TenantId,
         stored: Option<TenantHead>,
-        generation: u32,
+        generation: Generation,
     ) -> Result<TenantHead, StoreError> {
         // A commit may name a tenant twice, and must not give it two spaces.
         let known = new_tenants.heads.get(tenant).cloned().or(stored);
@@ -142,7 +142,7 @@ impl EncryptedStore {
             return Ok(head);
         }
         let master = new_tenants.master.get_or_insert_with(|| self.master.durable(&self.tables)).clone()?;
-        let head = writer.new_head(tenant, generation, &master)?;
+        let head = writer.new_head(tenant, generation.number, &master)?;
         new_tenants.heads.insert(tenant.clone(), head.clone());
         Ok(head)
     }

@@ -15,7 +15,9 @@ use glocal_stream::check::{Checker, Outline, Salvage, UNREADABLE};
 use glocal_stream::store::{KeyRange, Row, Rows, TenantChanges};
 
 use super::check::Space;
-use super::{EncryptedStore, Inspection, MaintenanceJob, Writer, check_generation, open_row, seal_rows, with_keys};
+use super::{
+    EncryptedStore, Generation, Inspection, MaintenanceJob, Writer, check_generation, open_row, seal_rows, with_keys,
+};
 use crate::archive::{Archive, FORMER_STORE, ImportTarget};
 use crate::backend::Snapshot;
 use crate::edit::Edit;
@@ -107,7 +109,9 @@ impl EncryptedStore {
         let mut writer = self.writer()?;
         let stored = self.tables.snapshot()?.head(tenant)?;
         let head = match generation {
-            Some(generation) if matches!(check_generation(tenant, stored, generation), Ok(None)) => {
+            Some(generation)
+                if matches!(check_generation(tenant, stored, Generation::of_streams(generation)), Ok(None)) =>
+            {
                 let master = self.master.durable(&self.tables)?;
                 writer.new_head(tenant, generation, &master)?
             }

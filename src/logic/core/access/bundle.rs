@@ -38,6 +38,7 @@ mod revocations;
 mod routine;
 mod rules;
 mod sealing;
+mod session_stores;
 mod sites;
 mod streams;
 mod successors;
@@ -63,13 +64,14 @@ pub use grace::GracePeriods;
 pub use holding::{Awaited, EncodedSection, HeadRelation, HeldBundle, SignedHead, SupersededSections};
 pub use home::{Cell, Home};
 pub use lines::{LineRate, StatedLines};
-pub use mqtt::{MqttTerms, RetainedTerms};
+pub use mqtt::MqttTerms;
 pub use older::NotInForce;
 pub use resign::{Resign, ResignHold, SignerState, amendment, resign, resign_backoff_ms, successor};
 pub use routine::{Occasion, Standing};
 pub use rules::Extent;
 pub(crate) use rules::subject_for_rules;
 pub use sealing::{KeyCopy, Member, Sealing, TenantKeyId};
+pub use session_stores::SessionStore;
 pub use sites::{Site, Store};
 pub use streams::StreamTerms;
 pub use tenant_changes::{Restored, TenantChanges};
@@ -270,6 +272,9 @@ pub struct Section {
     /// The tenant's sites, by name in strictly ascending order. [`Self::set_sites`] keeps this list consistent with the
     /// extension that encodes it.
     pub sites: Vec<Site>,
+    /// The tenant's session stores, by broker in strictly ascending order. [`Self::set_session_stores`] keeps this list
+    /// consistent with its extension.
+    pub session_stores: Vec<SessionStore>,
     /// Extensions, by type in strictly ascending order.
     pub extensions: Vec<Extension>,
 }
@@ -305,6 +310,7 @@ impl Section {
             administrators: Administrators { agents: Vec::new(), revision: 0 },
             streams: None,
             sites: Vec::new(),
+            session_stores: Vec::new(),
             extensions: Vec::new(),
         }
     }

@@ -46,43 +46,6 @@ impl Writer {
     }
 }
 
-/// Metadata that a broker appends to a [request to retain a message](super::RETAIN_REQUEST).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Provenance {
-    /// Connection that has published the message.
-    pub writer: Writer,
-    /// Incarnation of the connection's broker.
-    pub incarnation: u64,
-    /// Monotonic time of that broker, in milliseconds. The home compares it only with the times in the same broker's
-    /// other requests.
-    pub sent_ms: u64,
-    /// True if the message is the connection's will.
-    pub is_will: bool,
-}
-
-impl Provenance {
-    /// Size of the encoding: the writer, two numbers, and a byte of flags.
-    pub const BYTES: usize = Writer::BYTES + 2 * size_of::<u64>() + 1;
-
-    /// Appends the fields in their order.
-    pub fn encode_into(self, out: &mut Vec<u8>) {
-        self.writer.encode_into(out);
-        out.put_u64(self.incarnation);
-        out.put_u64(self.sent_ms);
-        out.put_u8(if self.is_will { WILL } else { 0 });
-    }
-
-    /// Reverses [`Self::encode_into`]. Returns `None` if a field before the last one is missing.
-    #[must_use]
-    pub fn decode(mut rest: &[u8]) -> Option<Self> {
-        let writer = Writer::take(&mut rest)?;
-        let incarnation = rest.try_get_u64().ok()?;
-        let sent_ms = rest.try_get_u64().ok()?;
-        let flags = rest.try_get_u8().unwrap_or(0);
-        Some(Self { writer, incarnation, sent_ms, is_will: flags & WILL != 0 })
-    }
-}
-
 /// Message for MQTT sessions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Message<'m> {

@@ -32,7 +32,7 @@ pub fn packet_id(seq: u64) -> u16 {
 /// State of a tenant's session store on this broker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum StoreState {
-    /// This broker has no session store. Sessions are in memory, and retained messages are at the home.
+    /// This broker has no session store, or has not opened it, because no MQTT client has ever connected.
     #[default]
     Off,
     /// The store has not loaded its sessions yet, so publishers must wait.
@@ -162,9 +162,6 @@ pub struct Open {
     pub expiry_seconds: u32,
     /// Will, which the store publishes if the broker is killed.
     pub will: Option<Will>,
-    /// Time until which the session accepts live copies from other brokers. Until then, the store must not queue these
-    /// messages for the session.
-    pub live_until: Time,
 }
 
 /// Packet id of a publish with QoS 2, and the fields that distinguish a retransmission from a new message with the same
@@ -193,8 +190,6 @@ pub struct Publish {
     /// Present if the message has QoS 2 and the session is persistent. The store detects retransmissions until the id
     /// is released.
     pub packet_id: Option<OpenId>,
-    /// True if the message is a live copy from another broker.
-    pub is_arrival: bool,
     /// Time of the request.
     pub sent_at: Time,
     /// Time of the publisher's oldest earlier message that has no response yet. If the store may have failed to queue
@@ -234,7 +229,7 @@ pub struct Ended {
 /// Request to a session store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
-    /// Begins or resumes a session. The response is [`Event::Opened`] or [`Event::Declined`].
+    /// Begins or resumes a session. The response is [`Event::Opened`] or [`Event::Detached`].
     Open(Attachment, Open),
     /// Adds or replaces subscriptions. The response is [`Event::Subscribed`].
     Subscribe(Attachment, Vec<NewSubscription>),
@@ -346,8 +341,6 @@ pub struct Delivery {
     pub wants_sender: bool,
     /// True if an earlier connection may have received the message.
     pub is_duplicate: bool,
-    /// True if the entry was queued no later than the retained values for the newest subscription.
-    pub is_initial: bool,
     /// Time at which the store created the event. The event then waits for a commit.
     pub made_at: Time,
     /// Time that the message had spent in queues at `made_at`.
@@ -376,16 +369,12 @@ pub struct Opened {
 pub enum Event {
     /// The session is open.
     Opened(Box<Opened>),
-    /// This broker has no session store, or none yet.
-    Declined,
     /// The attachment is closed. A persistent session keeps the state of the last commit.
     Detached,
     /// A change of subscriptions has taken effect, except for the subscriptions with these texts, which exceed a limit.
     Subscribed(Vec<Box<str>>),
     /// A message for the client.
     Delivery(Box<Delivery>),
-    /// A retained value or its deletion, for a new subscription that may have missed the live copy. It is in no queue.
-    Value(Box<Delivery>),
     /// The delivery with this packet id will not be retransmitted, so its `PUBREL` may be sent.
     Received(u16),
     /// The packet id of a publish is free, so its `PUBCOMP` may be sent.

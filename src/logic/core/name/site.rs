@@ -3,7 +3,9 @@
 use std::borrow::Borrow;
 use std::fmt;
 
-use super::{Label, NameError};
+use super::{Label, NameError, NodeId};
+use crate::hash::fnv1a;
+use crate::limits::LABEL_BYTES_MAX;
 
 /// Names that no site may have: the name of the home, and the tokens that follow `$JS.` in other subjects.
 const RESERVED: [&str; 5] = [SiteName::HOME, "API", "ACK", "FC", "EVENT"];
@@ -32,6 +34,22 @@ impl SiteName {
     /// Same as [`Self::parse`].
     pub fn parse_store(text: &str) -> Result<Option<Self>, NameError> {
         if text == Self::HOME { Ok(None) } else { Self::parse(text).map(Some) }
+    }
+
+    /// Returns the name of a broker's session store: `<region>_<broker>`. If that is too long, or if another broker
+    /// could have the same name, it ends with a hash.
+    #[must_use]
+    pub fn of_broker(broker: &NodeId) -> Self {
+        /// Length of an underscore and a hash.
+        const HASH_BYTES: usize = 17;
+        let text = broker.to_string();
+        let mut name = text.replace('/', "_");
+        if text.contains('_') || name.len() > LABEL_BYTES_MAX {
+            name.truncate(LABEL_BYTES_MAX - HASH_BYTES);
+            name = format!("{name}_{:016x}", fnv1a(text.bytes()));
+        }
+        // The name consists of the characters of labels, so it is a label, too.
+        Self(Label::parse(&name).unwrap_or_else(|_| broker.region().clone()))
     }
 
     /// Returns true if [`Self::parse_store`] accepts a text. It does not allocate.

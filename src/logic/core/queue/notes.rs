@@ -6,9 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::limits::{
-    MQTT_PAGE_EXPECTED_BYTES_MIN, MQTT_PAGES_BYTES_MAX, QUEUED_FRAME_OVERHEAD_BYTES, SESSION_NOTES_BYTES_MAX,
-};
+use crate::limits::{QUEUED_FRAME_OVERHEAD_BYTES, SESSION_NOTES_BYTES_MAX};
 use crate::mesh::routes::BrokerIndex;
 use crate::mqtt::stored::{Enqueued, Event};
 
@@ -40,13 +38,6 @@ pub enum Note {
         /// Result.
         queued: Enqueued,
     },
-    /// Response of a store whose large payload was discarded, because the queue was nearly full.
-    Discarded {
-        /// Reply subject after [`crate::mqtt::REPLY_PREFIX`].
-        key: Box<str>,
-        /// Size of the payload.
-        bytes: usize,
-    },
     /// A session of the same agent at another broker has sent a claim of this client id, or confirms the takeover.
     Takeover {
         /// Broker of that session.
@@ -71,16 +62,8 @@ impl Notes {
     /// Adds a note. A response or a takeover with contents is dropped if too many bytes wait; other notes are always
     /// added. Each wait for a note has a time limit, so a lost one is never taken for a success.
     pub(super) fn push(&mut self, note: Note) {
-        let is_nearly_full = self.bytes >= MQTT_PAGES_BYTES_MAX;
-        let note = match note {
-            // The session can request a discarded page again later.
-            Note::Answer { key, payload } if is_nearly_full && payload.len() > MQTT_PAGE_EXPECTED_BYTES_MIN => {
-                Note::Discarded { key, bytes: payload.len() }
-            }
-            note => note,
-        };
         let payload_bytes = match &note {
-            Note::Discarded { key, .. } | Note::Queued { key, .. } => key.len(),
+            Note::Queued { key, .. } => key.len(),
             Note::Answer { key, payload } => key.len() + payload.len(),
             Note::Takeover { payload, .. } => payload.len(),
             _ => 0,

@@ -18,7 +18,6 @@ use crate::queue::notes::{Note, Notes};
 use crate::queue::pulls::SessionPulls;
 use crate::queue::sched::SessionLanes;
 use crate::quota::memory::{Account, ClaimOutcome};
-use crate::time::Time;
 
 /// Format of the frames for a session.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -66,10 +65,6 @@ pub struct SessionHandle {
     is_parked: AtomicBool,
     /// Discriminant of the smallest [`StoredReceivers`] that include the session.
     receiver_group: AtomicU8,
-    /// Value of [`Self::set_live_until`].
-    live_until: AtomicU64,
-    /// Value of [`Self::set_store_takeover`].
-    store_takeover: AtomicU64,
     is_http: AtomicBool,
     client_id: OnceLock<Box<str>>,
     wants_outage_notices: AtomicBool,
@@ -100,8 +95,6 @@ impl SessionHandle {
             is_disconnected: AtomicBool::new(false),
             is_parked: AtomicBool::new(false),
             receiver_group: AtomicU8::new(StoredReceivers::None as u8),
-            live_until: AtomicU64::new(0),
-            store_takeover: AtomicU64::new(0),
             is_http: AtomicBool::new(false),
             client_id: OnceLock::new(),
             wants_outage_notices: AtomicBool::new(false),
@@ -298,28 +291,6 @@ impl SessionHandle {
     pub fn is_among(&self, receivers: StoredReceivers) -> bool {
         // Each group includes the smaller ones, except `None`.
         (StoredReceivers::Persistent as u8..=receivers as u8).contains(&self.receiver_group.load(Ordering::Acquire))
-    }
-
-    /// Sets the time until which an MQTT session takes the live copies from other brokers, although a session store
-    /// knows it.
-    pub fn set_live_until(&self, until: Time) {
-        self.live_until.store(until.0, Ordering::Release);
-    }
-
-    /// Returns true if the session takes a copy that has arrived at this time, see [`Self::set_live_until`].
-    pub fn accepts_live_copy(&self, arrived_at: Time) -> bool {
-        arrived_at.0 < self.live_until.load(Ordering::Acquire)
-    }
-
-    /// Records that a session store has taken an MQTT session over. `number` counts these takeovers at this broker.
-    /// This must precede [`Self::set_receiver_group`].
-    pub fn set_store_takeover(&self, number: u64) {
-        self.store_takeover.store(number, Ordering::Release);
-    }
-
-    /// Returns the number from [`Self::set_store_takeover`], or 0.
-    pub fn store_takeover(&self) -> u64 {
-        self.store_takeover.load(Ordering::Acquire)
     }
 
     /// Returns true after [`Self::disconnect`].

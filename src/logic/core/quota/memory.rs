@@ -27,7 +27,7 @@
 //! A batch checks the remaining capacity once, and charges once for everything that it has queued. Once a second, the
 //! task of a blocked session drops the messages above the session's share.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
 use hashbrown::HashMap;
@@ -201,8 +201,6 @@ pub struct Account {
     usage: Usage,
     /// Limit from the tenant's section. The node's limit for any tenant applies, too.
     own_max: AtomicUsize,
-    /// True if each of the tenant's client identities may reserve only a share, see [`IdentityClaim`].
-    limits_identities: AtomicBool,
     /// Part of the reserved memory that has an owner.
     reserved_by_owner: Mutex<BytesByOwner>,
     /// Part of the charged memory for messages that sessions read.
@@ -218,7 +216,6 @@ impl Account {
             pool,
             usage: Usage::default(),
             own_max: AtomicUsize::new(usize::MAX),
-            limits_identities: AtomicBool::new(false),
             reserved_by_owner: Mutex::default(),
             reading_by_owner: Mutex::default(),
             overdraft: Overdraft::default(),

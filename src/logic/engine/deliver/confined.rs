@@ -6,7 +6,7 @@
 //! | --- | --- | --- |
 //! | client | any, for subscribers or a store | the rules let this client write the name, and use the reply subject |
 //! | client | reply | also, the requester's broker has sent the request into the region. Only that broker checks this |
-//! | client's broker | flow control, a request about retained messages | always; the home knows the true origin and the client's permissions |
+//! | client's broker | flow control | always; the home knows the true origin and the client's permissions |
 //! | client's broker | takeover of an MQTT session | the client is of the region |
 //! | client of another tenant | any | a grant allows it, and the region may write the name |
 //! | store | replication request | it is for the home |
@@ -22,7 +22,7 @@ use glocal_core::deny::Deny;
 use glocal_core::guard::{Guard, off};
 use glocal_core::home::{ACK_PREFIX, FLOW_PREFIX, is_for_home};
 use glocal_core::mesh::routes::{BrokerIndex, Confined};
-use glocal_core::mqtt::{PAGE_REQUEST, REPLY_PREFIX, RETAIN_REQUEST};
+use glocal_core::mqtt::REPLY_PREFIX;
 use glocal_core::name::{NodeId, REPLY_TOKEN, RawName, SiteName};
 use glocal_core::policy::{Rule, Write};
 use glocal_core::sender;
@@ -40,7 +40,7 @@ use crate::shared::Shared;
 enum OutboundKind {
     /// A client's publish or reply.
     Publish,
-    /// Flow control or a request about retained messages, which a broker sends for one of its sessions.
+    /// Flow control, which a broker sends for one of its sessions.
     ForSession,
     /// Takeover of an MQTT session.
     Takeover,
@@ -62,7 +62,7 @@ impl OutboundKind {
             return if is_for_home(name) { Self::CopyRequest } else { Self::OfBroker };
         }
         let is_flow = home_form(name).starts_with(FLOW_PREFIX) && !is_replication_subject(name);
-        if is_flow || name == RETAIN_REQUEST || name == PAGE_REQUEST {
+        if is_flow {
             Self::ForSession
         } else if message.groups_only && message.reply.is_empty() && region.is_own_session_subject(name) {
             Self::Takeover

@@ -1,9 +1,7 @@
-//! Sends the broker's own messages on behalf of an MQTT session: requests to the tenant's *home* (the broker that
-//! stores its streams), and takeovers of sessions at other brokers.
+//! Sends the broker's own messages on behalf of an MQTT session: takeovers of sessions at other brokers.
 //!
 //! These messages have the session as their true sender, and reach no subscriber. The client chooses neither their
-//! names nor their targets, so it needs no permission for them. The home checks the client's permissions on the
-//! retained messages themselves.
+//! names nor their targets, so it needs no permission for them.
 //!
 //! The messages that a member of a queue group hands on are the exception: they reach one other member. Native and NATS
 //! sessions hand messages on, too.
@@ -12,8 +10,6 @@ use std::sync::Arc;
 
 use glocal_core::access::identity::Principal;
 use glocal_core::hash::mix;
-use glocal_core::home::HomeGroup;
-use glocal_core::home_broker::HomeBroker;
 use glocal_core::limits::WORK_FOUND;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::session_group;
@@ -27,8 +23,8 @@ use crate::deliver::batch::Batch;
 use crate::deliver::health;
 use crate::deliver::publish::{TargetBroker, publish_to_broker, queue_for_broker};
 use crate::limits::{WORK_DECISION, WORK_KEPT};
+use crate::message::Message;
 use crate::message::sender::Sender;
-use crate::message::{Full, Message};
 use crate::shared::Shared;
 
 /// Message for a queue group that its chosen member has not got.
@@ -53,39 +49,6 @@ pub(crate) struct Device<'d> {
 }
 
 impl<'d> Device<'d> {
-    /// Sends a request to the tenant's home. Returns false if no home is reachable.
-    ///
-    /// # Errors
-    /// [`Full`]. Then the session is woken when there may be capacity.
-    pub(crate) fn request_home(
-        self,
-        name: &str,
-        reply: &str,
-        payload: &[u8],
-        now: Time,
-        batch: &mut Batch,
-    ) -> Result<bool, Full> {
-        let Self { shared, tenant, session, .. } = self;
-        let table = tenant.table();
-        let section = tenant.section();
-        let home_broker =
-            section.streams.as_ref().and_then(|terms| HomeBroker::find(&terms.home, &shared.brokers(), table.routes()));
-        let (Some(HomeBroker { broker, .. }), Ok(name)) = (home_broker, RawName::parse(name.as_bytes())) else {
-            return Ok(false);
-        };
-        let message =
-            Message { reply: reply.as_bytes(), reply_token: Some(session.id()), ..self.message(name, payload) };
-        if broker == shared.own {
-            shared.reliable.home.push(&message, Some(session), now)?;
-        } else if table.routes().hop(broker).is_some() {
-            let home = TargetBroker::home(broker, HomeGroup::Serves);
-            publish_to_broker(shared, session, table.routes(), home, &message, now, batch)?;
-        } else {
-            return Ok(false);
-        }
-        Ok(true)
-    }
-
     /// Returns the other reachable brokers at which a session has subscribed to a session's name.
     pub(crate) fn brokers_with_session(self, name: RawName<'_>) -> Vec<BrokerIndex> {
         let found = self.tenant.table().find(Class::Ctrl, name, &self.tenant.section());

@@ -231,7 +231,7 @@ fn class_for_refusal(shared: &Shared, message: &Message<'_>, found: &Match) -> O
 /// Returns true if the tenant's store on this broker accepts no more copies.
 pub(crate) fn is_closed(shared: &Shared, tenant: &Tenant) -> bool {
     shared.reliable.are_stores_closed.load(Ordering::Relaxed)
-        && tenant.section().store_at(&shared.node).is_some_and(|store| !store.terms.home.is_cell())
+        && tenant.section().any_store_at(&shared.node).is_some_and(|store| !store.terms.home.is_cell())
 }
 
 /// Queues a message that another broker has sent to `group`. Returns false if this broker is not its store, or does not

@@ -22,7 +22,6 @@ use glocal_core::table::{Match, SessionTarget, choose_local};
 use glocal_core::time::Time;
 
 use crate::deliver::batch::Batch;
-use crate::deliver::queued::{is_taken_over_later, marked_receivers, takes_from_store};
 use crate::message::matches::Pause;
 use crate::message::{Full, Message, encoder};
 use crate::shared::flows::LocalDelivery;
@@ -54,6 +53,20 @@ impl<'f> DeliveryStep<'f> {
     pub(crate) fn member(sub: &'f Arc<Subscription>) -> Self {
         Self { session: sub.session(), form: sub.form(), subs: std::slice::from_ref(sub), is_first: true, plain: None }
     }
+}
+
+/// Returns true if a session gets the message for these plain subscriptions from a session store, and not as a live
+/// copy.
+#[inline]
+fn takes_from_store(receivers: StoredReceivers, session: &SessionHandle, subs: &[Arc<Subscription>]) -> bool {
+    receivers != StoredReceivers::None
+        && session.is_among(receivers)
+        && (receivers == StoredReceivers::All || subs.iter().any(|sub| !sub.is_lossy()))
+}
+
+/// Returns true if a message of a reliable class must wait for capacity in a session's lane.
+pub(crate) fn needs_capacity(receivers: StoredReceivers, target: &SessionTarget) -> bool {
+    !takes_from_store(receivers, &target.session, &target.subs) && target.subs.iter().any(|sub| sub.needs_capacity())
 }
 
 /// Queue group and its chosen member here, if it has one.
@@ -109,10 +122,6 @@ impl LocalDelivery {
         mut may_continue: impl FnMut(&mut Batch) -> bool,
     ) -> bool {
         let mut may_follow = true;
-        let marked = marked_receivers(message);
-        let takers = self.stored_receivers.max(marked);
-        // A marked copy has an id, so its time need not be exact.
-        let arrived_at = self.arrived_at.or((marked != StoredReceivers::None).then_some(Time::IMMEDIATELY));
         for DeliveryStep { session, form, subs, is_first, plain } in pieces.skip(self.pieces) {
             // Checked only if another piece follows, so that a complete delivery never counts as paused.
             if !may_follow {
@@ -124,9 +133,7 @@ impl LocalDelivery {
             }
 
             // An MQTT session that gets the message from the session store needs no live copy, but counts as reached.
-            let is_served_by_store = plain.is_some_and(|plain| takes_from_store(takers, session, plain))
-                && !arrived_at.is_some_and(|at| session.accepts_live_copy(at))
-                && !is_taken_over_later(self.takeovers, session);
+            let is_served_by_store = plain.is_some_and(|plain| takes_from_store(self.stored_receivers, session, plain));
             let is_delivered = is_served_by_store || batch.deliver(session, form, subs.iter(), message);
 
             // A session with several pieces counts once.

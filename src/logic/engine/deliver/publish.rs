@@ -34,7 +34,7 @@ use crate::deliver::batch::Batch;
 use crate::deliver::forward::relay_to;
 use crate::deliver::home::{HomeCopy, ReceivingStore, enqueue};
 use crate::deliver::local::Uncollected;
-use crate::deliver::queued::Ingress;
+use crate::deliver::queued::{Ingress, marked_receivers};
 use crate::deliver::unreached::Missed;
 use crate::limits::{TARGET_GROUPS_MAX, WORK_KEPT};
 use crate::message::asked::{PendingRequest, WILL_NUMBER};
@@ -144,7 +144,6 @@ impl Progress {
         self.reached.wanted = earlier.subscribers;
         if earlier.session_store {
             self.local.stored_receivers = earlier.served_by_store.here;
-            self.local.takeovers = Some(earlier.served_by_store.takeovers);
         } else {
             self.unqueued = queued;
         }
@@ -225,6 +224,9 @@ pub(crate) fn publish(
     if progress.unqueued.is_some() {
         publish_to_session_store(publisher, message, progress, now, batch)?;
     }
+
+    // A store marks the wills that it publishes itself.
+    progress.local.stored_receivers = progress.local.stored_receivers.max(marked_receivers(message));
 
     // The mark tells sessions at other brokers to ignore the live copy if they get the message from a store.
     let mark = progress.stored_receivers().and_then(|takers| takers.mark(publisher.session));
@@ -439,11 +441,7 @@ fn publish_to_session_store(
     // The wait must not end early if it includes the home's acknowledgement of its own copy.
     let may_end_early = queued.is_for_other_stores() && !progress.reached.pending;
     let ticket = part.map(|part| commits.add(part, may_end_early.then(|| message.tenant.key()), now));
-    let takeovers = publisher.shared.devices.store_takeovers.read();
-    let queued = Queued { takeovers: *takeovers, ..queued };
-    let outcome = ingress.queue(message, queued, ticket, now);
-    drop(takeovers);
-    if let Err(Full) = outcome {
+    if let Err(Full) = ingress.queue(message, queued, ticket, now) {
         if let Some(ticket) = ticket {
             commits.withdraw(ticket);
         }
@@ -454,7 +452,6 @@ fn publish_to_session_store(
     progress.unqueued = None;
     progress.queued = Some(queued);
     progress.local.stored_receivers = queued.here;
-    progress.local.takeovers = Some(queued.takeovers);
     if queued.is_wanted() {
         // A stored session may get the message long after all live copies have failed.
         progress.reached.wanted = true;

@@ -2,21 +2,25 @@
 //! at other stores.
 //!
 //! A session that gets a message from a store must ignore its live copy. At this broker, the delivery knows these
-//! sessions. For other brokers, the live copy has a [mark](glocal_core::mqtt::message::marked).
+//! sessions. For other brokers, the live copy has a [mark](glocal_core::mqtt::message::marked). This module decides once
+//! for each message which sessions those are.
 
 use std::sync::Arc;
 
 use glocal_core::access::identity::{Credential, Principal, Role};
 use glocal_core::count::Drop as DropReason;
+use glocal_core::home_broker::HomeBroker;
 use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::mqtt::message::{self, Mark, Writer, mark_of};
 use glocal_core::mqtt::stored::{Interest, OpenId, Publish, Request, StoreState, StoredReceivers};
-use glocal_core::queue::session::{Dialect, SessionHandle, Subscription};
+use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::table::Match;
+use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::headers::Facts;
 use glocal_wire::mqtt::{Qos, names};
 
+use crate::deliver::health::responds;
 use crate::message::asked::PendingRequest;
 use crate::message::queued::Queued;
 use crate::message::{Full, Message};
@@ -114,7 +118,7 @@ impl Ingress<'_> {
             (StoreState::Opening, Some(mqtt)) if mqtt.is_will => {
                 queued = Queued {
                     here: StoredReceivers::Persistent,
-                    elsewhere: receivers_if(is_retained_at_other_stores(mqtt, message), StoredReceivers::All),
+                    elsewhere: receivers_if(self.is_retained_at_other_stores(mqtt, message), StoredReceivers::All),
                     ..Queued::NOBODY
                 };
             }
@@ -122,7 +126,8 @@ impl Ingress<'_> {
             // Other stores get an MQTT client's message for all their sessions, and any other message only for their
             // persistent ones.
             (StoreState::Open, Some(mqtt)) => {
-                let is_wanted_elsewhere = is_retained_at_other_stores(mqtt, message) || interest.has(Interest::PEER);
+                let is_wanted_elsewhere =
+                    self.is_retained_at_other_stores(mqtt, message) || interest.has(Interest::PEER);
                 queued.elsewhere = receivers_if(is_wanted_elsewhere, StoredReceivers::All);
             }
             (StoreState::Open, None) => {
@@ -133,7 +138,14 @@ impl Ingress<'_> {
             // get it as the topic's value when the store works again.
             (_, Some(mqtt)) if mqtt.is_will && mqtt.writer.is_some() => return Plan::Queue(Queued::default()),
             // The store refuses the message, and its publisher repeats it. It keeps a will.
+            (_, Some(MqttFacts { writer: Some(_), .. })) if !is_awaited => {
+                message.counters().dropped(DropReason::NotRetained, 1);
+                queued = Queued::default();
+            }
             _ if is_awaited => {
+                if self.mqtt.is_some_and(|mqtt| mqtt.writer.is_some()) {
+                    queued.here = StoredReceivers::Persistent;
+                }
                 queued.elsewhere = receivers_if(interest.has(Interest::PERSISTENT_AT_PEER), StoredReceivers::All);
             }
             _ => {
@@ -143,6 +155,18 @@ impl Ingress<'_> {
         }
 
         self.adjust_plan(queued, message)
+    }
+
+    /// Returns true if the message is retained, and the tenant has further stores whose tables must get it.
+    fn is_retained_at_other_stores(&self, mqtt: &MqttFacts<'_>, message: &Message<'_>) -> bool {
+        if mqtt.writer.is_none() {
+            return false;
+        }
+        let section = message.tenant.section();
+        match section.session_store_at(&self.shared.node) {
+            Some(own) => !own.is_isolated,
+            None => section.all_stores().any(|store| store.site.is_some()),
+        }
     }
 
     /// Adapts the planned receivers to the order of the connection, to an earlier attempt, and to the limit for
@@ -194,7 +218,6 @@ impl Ingress<'_> {
             elsewhere: receivers.elsewhere,
             key: self.mqtt.map(|mqtt| Arc::clone(mqtt.key)),
             packet_id: self.mqtt.and_then(|mqtt| mqtt.packet_id),
-            is_arrival: false,
             sent_at: now,
             follows_since: self.mqtt.and_then(|mqtt| mqtt.follows_since),
         };
@@ -202,50 +225,86 @@ impl Ingress<'_> {
         if let Some(will) = self.mqtt.filter(|mqtt| mqtt.is_will) {
             let caller = Caller::new(Arc::clone(message.sender), Arc::clone(message.tenant));
             let request = Request::Will { publish, connection: will.connection };
-            home.push_session_control(self.shared, &caller, request, pending, true, now);
+            home.push_session_control(self.shared, &caller, request, pending, now);
             return Ok(());
         }
         home.push_for_sessions(message, Request::Publish(publish), pending, Some(self.session), now)
     }
 }
 
-/// Gives the session store a message of a reliable class from another broker, if a persistent session wants it. Returns
-/// the sessions that must then ignore it.
-///
-/// # Errors
-/// [`Full`].
-#[inline]
-pub(crate) fn queue_arrived(
-    shared: &Shared,
-    message: &Message<'_>,
-    found: &Match,
-    now: Time,
-) -> Result<StoredReceivers, Full> {
-    let state = message.tenant.session_store();
-    let is_wanted = state == StoreState::Opening || (state != StoreState::Off && found.queued.has(Interest::HERE));
-    if !is_wanted || message.groups_only || !is_for_sessions(message) {
-        return Ok(StoredReceivers::None);
-    }
-    if state == StoreState::Degraded {
-        count_unqueued(message, true);
-        return Ok(StoredReceivers::None);
-    }
-    let encoded = copy_of(message, message.sender.credential()).encode().into();
-    let publish = Publish {
-        message: encoded,
-        here: StoredReceivers::Persistent,
-        elsewhere: StoredReceivers::None,
-        key: None,
-        packet_id: None,
-        is_arrival: true,
-        sent_at: now,
-        follows_since: None,
-    };
-    shared.reliable.home.push_for_sessions(message, Request::Publish(publish), None, None, now)?;
-    Ok(StoredReceivers::Persistent)
+/// Decision about a message of a reliable class from another broker.
+#[derive(Clone, Copy)]
+pub(crate) struct ArrivalPlan {
+    /// Sessions that get the message from a store.
+    pub(crate) receivers: StoredReceivers,
+    /// True if a persistent session here wants the message, and no other store has queued it.
+    is_wanted: bool,
+    is_degraded: bool,
 }
 
-/// Returns the sessions here that must ignore a message because of its mark.
+impl ArrivalPlan {
+    #[inline]
+    pub(crate) fn of(shared: &Shared, message: &Message<'_>, found: &Match) -> Self {
+        let state = message.tenant.session_store();
+        let is_wanted = (state == StoreState::Opening
+            || (state != StoreState::Off && found.queued.has(Interest::HERE)))
+            && !message.groups_only
+            && is_for_sessions(message);
+        let is_degraded = state == StoreState::Degraded;
+        let receivers =
+            if is_wanted && !is_degraded { StoredReceivers::Persistent } else { ignoring_receivers(shared, message) };
+        Self { receivers, is_wanted, is_degraded }
+    }
+
+    /// Gives the session store its copy, if it needs one.
+    ///
+    /// # Errors
+    /// [`Full`].
+    #[inline]
+    pub(crate) fn queue(self, shared: &Shared, message: &Message<'_>, now: Time) -> Result<(), Full> {
+        if !self.is_wanted {
+            return Ok(());
+        }
+        if self.is_degraded {
+            count_unqueued(message, true);
+            return Ok(());
+        }
+        let publish = Publish {
+            message: copy_of(message, message.sender.credential()).encode().into(),
+            here: self.receivers,
+            elsewhere: StoredReceivers::None,
+            key: None,
+            packet_id: None,
+            sent_at: now,
+            follows_since: None,
+        };
+        shared.reliable.home.push_for_sessions(message, Request::Publish(publish), None, None, now)
+    }
+}
+
+/// Returns the sessions that ignore a message of another broker because of its mark.
+///
+/// Stores exchange messages through the home. While the home is unreachable, clean sessions therefore take the live
+/// copy, and skip the queued one later. Persistent sessions wait, so that they miss nothing.
+#[inline]
+pub(crate) fn ignoring_receivers(shared: &Shared, message: &Message<'_>) -> StoredReceivers {
+    match marked_receivers(message) {
+        // The will that a store publishes has no id by which a session could skip it.
+        StoredReceivers::All if !message.sender.is_nameless() && is_home_unreachable(shared, message.tenant) => {
+            StoredReceivers::Persistent
+        }
+        receivers => receivers,
+    }
+}
+
+fn is_home_unreachable(shared: &Shared, tenant: &Tenant) -> bool {
+    let section = tenant.section();
+    let Some(terms) = &section.streams else { return false };
+    let home = HomeBroker::find(&terms.home, &shared.brokers(), tenant.table().routes());
+    home.is_none_or(|home| home.is_standby() || (home.broker != shared.own && !responds(shared, tenant, home.broker)))
+}
+
+/// Returns the sessions here that get a message from a store, according to its mark.
 #[inline]
 pub(crate) fn marked_receivers(message: &Message<'_>) -> StoredReceivers {
     if message.headers.is_empty() {
@@ -263,26 +322,6 @@ pub(crate) fn marked_receivers(message: &Message<'_>) -> StoredReceivers {
         }
         _ => StoredReceivers::None,
     }
-}
-
-/// Returns true if a session gets the message for these plain subscriptions from the session store.
-#[inline]
-pub(crate) fn takes_from_store(takers: StoredReceivers, session: &SessionHandle, subs: &[Arc<Subscription>]) -> bool {
-    takers != StoredReceivers::None
-        && session.is_among(takers)
-        && (takers == StoredReceivers::All || subs.iter().any(|sub| !sub.is_lossy()))
-}
-
-/// Returns true if the store has taken a session over only after it was given a publisher's copy, and so queues nothing
-/// for that session. `takeovers` is [`Queued::takeovers`] of the copy, if there is one.
-#[inline]
-pub(crate) fn is_taken_over_later(takeovers: Option<u64>, session: &SessionHandle) -> bool {
-    takeovers.is_some_and(|takeovers| session.store_takeover() > takeovers)
-}
-
-/// Returns true if the message is retained, and the tenant has further stores whose tables must get it.
-fn is_retained_at_other_stores(mqtt: &MqttFacts<'_>, message: &Message<'_>) -> bool {
-    mqtt.writer.is_some() && !message.tenant.section().sites().is_empty()
 }
 
 /// Returns `receivers` if they want the message, and no receivers otherwise.

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use glocal_core::access::bundle::{Head, KNOWN_EXTENSIONS, Section};
+use glocal_core::access::bundle::{Head, KNOWN_EXTENSIONS, Section, Store};
 use glocal_core::mesh::exposure::Exposure;
 use glocal_core::mesh::reachability::{Graph, blocked_by_confinement, brokers_of};
 use glocal_core::name::{Class, Label, NodeId};
@@ -107,12 +107,8 @@ impl Reach {
     #[must_use]
     pub fn of(shared: &Shared, tenant: &Tenant, edges: Edges<'_>) -> Self {
         let section = tenant.section();
-        let mut session_stores: Vec<Vec<String>> = Vec::new();
-        if section.mqtt().is_some() {
-            for store in section.stores() {
-                session_stores.push(store.terms.home.brokers().iter().map(ToString::to_string).collect());
-            }
-        }
+        let brokers_of = |store: Store<'_>| store.terms.home.brokers().iter().map(ToString::to_string).collect();
+        let session_stores = section.all_stores().map(brokers_of).collect();
         let sealing = section.sealing();
         let reached = reached(shared, tenant);
         let members = reached.iter().filter(|node| sealing.as_ref().is_none_or(|keys| keys.member(node).is_some()));

@@ -49,7 +49,7 @@ impl EndCommand {
     /// Queues the request, and closes the connections. Only the task of the store may call this.
     pub fn execute(self, shared: &Shared, now: Time) {
         let caller = Port::open(shared, self.tenant).caller();
-        shared.reliable.home.push_session_control(shared, &caller, Request::End(Arc::new(self.end)), None, false, now);
+        shared.reliable.home.push_session_control(shared, &caller, Request::End(Arc::new(self.end)), None, now);
         for handle in self.in_memory {
             handle.disconnect();
         }

@@ -14,10 +14,6 @@ pub(crate) const WILL_NUMBER: u64 = u64::MAX;
 pub(crate) enum PendingRequest {
     /// The publish with this number waits until a stream has stored it.
     Commit(u64),
-    /// The publish with this number is retained. With 0, no publish waits for that.
-    Retain(u64),
-    /// The request with this number asks for retained messages.
-    Page(u64),
     /// The publish with this number waits for the commit of its entries in the session store.
     Queued(u64),
     /// The same for a publish that later ones must not overtake. With 0, it has no acknowledgement.
@@ -32,8 +28,6 @@ impl PendingRequest {
     pub(crate) fn reply_subject(self) -> String {
         let (kind, number) = match self {
             Self::Commit(number) => ('c', number),
-            Self::Retain(number) => ('r', number),
-            Self::Page(number) => ('p', number),
             Self::Queued(number) => ('q', number),
             Self::Ordered(number) => ('a', number),
             Self::Open(number) => ('o', number),
@@ -48,8 +42,6 @@ impl PendingRequest {
         let number = number.parse().ok()?;
         match kind {
             "c" => Some(Self::Commit(number)),
-            "r" => Some(Self::Retain(number)),
-            "p" => Some(Self::Page(number)),
             "q" => Some(Self::Queued(number)),
             "a" => Some(Self::Ordered(number)),
             "o" => Some(Self::Open(number)),

@@ -15,8 +15,6 @@ pub(crate) struct Queued {
     pub(crate) elsewhere: StoredReceivers,
     /// [`Mark::id`], or 0 while the message has none.
     pub(crate) id: u64,
-    /// Number of sessions that stores here had taken over when the store was given its copy.
-    pub(crate) takeovers: u64,
 }
 
 /// Copies of a message that stores were given.
@@ -32,8 +30,7 @@ pub(crate) struct Copies {
 }
 
 impl Queued {
-    pub(crate) const NOBODY: Self =
-        Self { here: StoredReceivers::None, elsewhere: StoredReceivers::None, id: 0, takeovers: 0 };
+    pub(crate) const NOBODY: Self = Self { here: StoredReceivers::None, elsewhere: StoredReceivers::None, id: 0 };
 
     pub(crate) fn is_wanted(self) -> bool {
         self.here != StoredReceivers::None || self.is_for_other_stores()

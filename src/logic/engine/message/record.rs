@@ -77,6 +77,7 @@ pub(crate) struct Share<'r> {
 /// Flags beside [`Retain`] in a record's head. With the first, the name of a group follows the identifiers.
 const IS_SHARED: u8 = 0x80;
 const HAS_SENDER: u8 = 0x40;
+const IS_EARLY: u8 = 0x20;
 
 /// Message for all matching subscriptions of one session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +86,8 @@ pub(crate) struct Record<'r> {
     pub(crate) qos: Qos,
     pub(crate) retain: Retain,
     pub(crate) share: Option<Share<'r>>,
+    /// True for the live copy of a message that another store has queued for the session.
+    pub(crate) is_early: bool,
     /// Subscription identifiers, four bytes each.
     pub(crate) ids: &'r [u8],
     pub(crate) name: &'r [u8],
@@ -122,7 +125,8 @@ impl<'r> Record<'r> {
             Some(_) => IS_SHARED,
             None => 0,
         };
-        out.put_slice(&[self.qos as u8, self.retain as u8 | flags]);
+        let early = if self.is_early { IS_EARLY } else { 0 };
+        out.put_slice(&[self.qos as u8, self.retain as u8 | flags | early]);
         out.put_slice(self.ids);
         if let Some(Share { group, .. }) = self.share {
             out.put_u16(short_len(group));
@@ -146,7 +150,7 @@ impl<'r> Record<'r> {
         let [reply_bytes, header_bytes, name_bytes, id_bytes] = [(); 4].map(|()| usize::from(fixed.get_u16()));
         let qos = Qos::from_bits(fixed.get_u8())?;
         let flags = fixed.get_u8();
-        let retain = usize::from(flags & !(IS_SHARED | HAS_SENDER));
+        let retain = usize::from(flags & !(IS_SHARED | HAS_SENDER | IS_EARLY));
         let retain = *[Retain::Never, Retain::AsPublished, Retain::Always].get(retain)?;
         let ids = rest.split_off(..id_bytes)?;
         let mut share = None;
@@ -158,7 +162,8 @@ impl<'r> Record<'r> {
         let name = body.split_off(..name_bytes)?;
         let reply = body.split_off(..reply_bytes)?;
         let headers = body.split_off(..header_bytes)?;
-        Some(Self { qos, retain, share, ids, name, reply, headers, payload: body.split_off(..payload_bytes)? })
+        let payload = body.split_off(..payload_bytes)?;
+        Some(Self { qos, retain, share, is_early: flags & IS_EARLY != 0, ids, name, reply, headers, payload })
     }
 }
 

@@ -14,14 +14,14 @@
 //! | file | job |
 //! | --- | --- |
 //! | `state`, `terms`, `end` | state of a session; options of `CONNECT`; reasons for closing |
-//! | `connect`, `takeover` | `CONNECT`, and the takeover at this and at other brokers |
+//! | `connect`, `admission`, `takeover` | `CONNECT`, and the takeover at this and at other brokers |
 //! | `input`, `subscribe` | the other packets |
 //! | `narrow`, `widen` | filters that the rules allow only in part |
 //! | `message`, `publish`, `answers`, `verdict` | a publish, and its acknowledgement |
 //! | `repeats`, `share` | retransmitted publishes; shared subscriptions |
-//! | `output`, `outbox`, `reading`, `recent` | deliveries, with retained messages |
+//! | `output`, `outbox`, `overtaken` | deliveries |
 //! | `site_states` | the topics that show which sites are reachable |
-//! | `store`, `attachment`, `register`, `overlap` | the session at a broker with a session store |
+//! | `store`, `attachment`, `register` | the session in the broker's session store |
 //! | `notes`, `away`, `will` | events from other tasks; the time without a connection; the will |
 
 use core::net::SocketAddr;
@@ -43,6 +43,7 @@ use crate::session::client::{Effects, Identity};
 use crate::session::machine::{CloseReason, Machine};
 use crate::shared::Shared;
 
+mod admission;
 mod answers;
 mod attachment;
 mod away;
@@ -56,11 +57,9 @@ mod narrow;
 mod notes;
 mod outbox;
 mod output;
-mod overlap;
+mod overtaken;
 mod parked;
 mod publish;
-mod reading;
-mod recent;
 mod register;
 mod repeats;
 mod share;
@@ -100,6 +99,8 @@ pub struct MqttSession {
     parked_index: u64,
     parked_sessions: Arc<ParkedSessions>,
     is_detached: bool,
+    /// Time until which the `CONNECT` waits for the session store to open.
+    store_deadline: Option<Time>,
 }
 
 impl MqttSession {
@@ -125,6 +126,7 @@ impl MqttSession {
             parked_index,
             parked_sessions,
             is_detached: false,
+            store_deadline: None,
         }
     }
 

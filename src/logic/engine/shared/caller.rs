@@ -6,7 +6,9 @@ use glocal_core::access::bundle::Extent;
 use glocal_core::access::identity::{Principal, Role};
 use glocal_core::deny::{Access, Deny, Escaped};
 use glocal_core::mqtt::message::Message;
-use glocal_core::name::{Class, Destination, Filter, Label, REPLY_TOKEN, RawFilter, RawName, SiteName, TenantId};
+use glocal_core::name::{
+    Class, Destination, Filter, Label, NodeId, REPLY_TOKEN, RawFilter, RawName, SiteName, TenantId,
+};
 use glocal_core::policy::{DenyLine, Read, Rule, Write};
 use glocal_core::sender;
 use glocal_core::tenant::Tenant;
@@ -50,6 +52,16 @@ impl Caller {
         if self.sender.is_nameless() && is_store { Ok(()) } else { Err(Deny::NotAStore) }
     }
 
+    /// Returns true if the sender is a store of the tenant that has only MQTT sessions.
+    #[must_use]
+    pub fn is_session_store(&self, shared: &Shared) -> bool {
+        let section = self.tenant.section();
+        let has_store = |node: &NodeId| section.session_store_at(node).is_some();
+        self.check_own().is_ok()
+            && self.sender.is_nameless()
+            && shared.brokers().name(self.sender.origin()).is_some_and(has_store)
+    }
+
     /// Returns true if the sender is the tenant's home.
     #[must_use]
     pub fn is_home(&self, shared: &Shared) -> bool {
@@ -58,10 +70,10 @@ impl Caller {
         self.check_store(shared).is_ok() && store.is_some_and(|store| store.site.is_none())
     }
 
-    /// Returns the site on the broker at which the message entered the mesh.
+    /// Returns the site or session store on the broker at which the message entered the mesh.
     #[must_use]
     pub fn site(&self, shared: &Shared) -> Option<SiteName> {
-        self.tenant.section().store_at(shared.brokers().name(self.sender.origin())?)?.site.cloned()
+        self.tenant.section().any_store_at(shared.brokers().name(self.sender.origin())?)?.site.cloned()
     }
 
     /// Returns the tenant of the message.

@@ -16,7 +16,7 @@ use glocal_core::queue::session::SessionHandle;
 use glocal_core::quota::memory::Trim as _;
 use glocal_core::tenant::Tenant;
 use hashbrown::HashMap;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 
 use super::commits::{Commits, Outcome};
 use crate::message::asked::PendingRequest;
@@ -68,10 +68,6 @@ pub(crate) enum TakeoverRequest {
 pub(crate) struct Devices {
     table: Mutex<Table>,
     pub(crate) commits: Commits,
-    /// Number of times that a session store has taken over a session with subscriptions. A session holds the write lock
-    /// while it sends them to the store, and a publisher holds a read lock while it sends its copy. The number thus
-    /// tells the publisher which sessions the store knows when that copy arrives.
-    pub(crate) store_takeovers: RwLock<u64>,
 }
 
 #[derive(Debug, Default)]

@@ -77,12 +77,8 @@ pub(crate) struct StoredMessage {
 /// Progress of the delivery of one message to local subscribers. [`crate::deliver::local`] advances it.
 #[derive(Debug, Default)]
 pub(crate) struct LocalDelivery {
-    /// MQTT sessions that get the message from the session store of this broker instead.
+    /// MQTT sessions that get the message from a session store instead. It is decided once, before the first copy.
     pub(crate) stored_receivers: StoredReceivers,
-    /// Time at which `stored_receivers` was determined, for a message of another broker in a reliable class.
-    pub(crate) arrived_at: Option<Time>,
-    /// Number of sessions that stores had taken over by then, for a message that is published here.
-    pub(crate) takeovers: Option<u64>,
     /// Number of delivered pieces in the current list.
     pub(crate) pieces: usize,
     /// True if the session of the last piece is counted.

@@ -425,10 +425,9 @@ impl Queues {
         caller: &Caller,
         request: stored::Request,
         asked: Option<PendingRequest>,
-        follows_publishes: bool,
         now: Time,
     ) {
-        let class = if follows_publishes || request.follows_publishes() { Class::Bulk } else { Class::Ctrl };
+        let class = if request.follows_publishes() { Class::Bulk } else { Class::Ctrl };
         let bytes = request.bytes();
         let make = || session_store_arrival(caller.clone(), shared.incarnation(), request, asked);
         let _ = self.add(&caller.tenant, class, bytes, QueueLimit::Unlimited, now, make);
@@ -447,7 +446,7 @@ impl Queues {
     ) -> Result<(), Full> {
         let Message { tenant, destination, headers, payload, sender, reply_token, .. } = *message;
         let caller = Caller { sender: Arc::clone(sender), tenant: Arc::clone(tenant) };
-        if caller.check_store(shared).is_err() {
+        if caller.check_store(shared).is_err() && !caller.is_session_store(shared) {
             // The bundle may have changed while the response was in flight.
             message.counters().dropped(DropReason::Gone, 1);
             return Ok(());

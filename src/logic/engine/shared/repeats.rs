@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use glocal_core::keys::TenantKey;
-use glocal_core::mqtt::stored::StoredReceivers;
 use glocal_core::quota::memory::Reserved;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -34,8 +33,6 @@ pub(crate) struct ServedReceivers {
     pub(crate) subscribers: bool,
     /// True if the stream has stored the message.
     pub(crate) store: bool,
-    /// True if the home has retained the message.
-    pub(crate) retained_store: bool,
     /// True if the session store has queued the message.
     pub(crate) session_store: bool,
     /// Sessions that ignore the live copy, and get the message from a session store. The retransmission must use the
@@ -50,24 +47,17 @@ impl ServedReceivers {
     pub(crate) const ALL: Self = Self {
         subscribers: true,
         store: true,
-        retained_store: true,
         session_store: true,
         served_by_store: Queued::NOBODY,
         must_retain_again: false,
     };
 
     pub(crate) const fn is_all(self) -> bool {
-        self.subscribers && self.store && self.retained_store && self.session_store && !self.must_retain_again
-    }
-
-    /// Returns true if a message with the retain flag has reached the home, or a session store that retains it.
-    pub(crate) fn is_retained(self) -> bool {
-        let is_at_session_store = self.session_store && self.served_by_store.here == StoredReceivers::All;
-        (self.retained_store || is_at_session_store) && !self.must_retain_again
+        self.subscribers && self.store && self.session_store && !self.must_retain_again
     }
 
     pub(crate) const fn is_any(self) -> bool {
-        self.subscribers || self.store || self.retained_store || self.session_store
+        self.subscribers || self.store || self.session_store
     }
 }
 

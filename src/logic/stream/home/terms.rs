@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use glocal_core::access::bundle::{MqttTerms, RetainedTerms};
+use glocal_core::access::bundle::MqttTerms;
 use glocal_core::quota::rate::RateLimits;
 
 use crate::keeper::{Permissions, Quota, Sites};
@@ -20,10 +20,10 @@ pub struct Terms {
     pub sites: Sites,
     /// True if the store is about to be removed. None of its changes is deferred then.
     pub is_draining: bool,
-    /// Limits of the retained messages for the time in which the store keeps no sessions.
-    pub retained: RetainedTerms,
-    /// Present if the store keeps MQTT sessions.
+    /// Limits of MQTT sessions. A store that begins with `None` has only streams.
     pub mqtt: Option<MqttTerms>,
+    /// True if the shares of MQTT are reserved in the quota even before the first MQTT client.
+    pub expects_mqtt: bool,
     /// Permissions of the store, through which it looks up those of the clients on whose behalf it works. Without them,
     /// the store refuses the work of sources, mirrors, `subject_transform` and `republish`, and refuses new schedules
     /// and dead letters when they are due.
@@ -40,8 +40,8 @@ impl Terms {
             rates: RateLimits::NONE,
             sites: Sites::default(),
             is_draining: false,
-            retained: RetainedTerms::default(),
             mqtt: None,
+            expects_mqtt: false,
             permissions: None,
         }
     }

@@ -4,7 +4,7 @@
 //! The keeper receives all subjects in the form that they have at the home. The subjects that it gives to clients must
 //! route back to this store.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use glocal_core::access::bundle::{Confinement, Region};
@@ -22,6 +22,12 @@ pub struct Sites {
     pub own: Option<SiteName>,
     /// Names of all sites of the tenant.
     pub all: Vec<SiteName>,
+    /// Names of the tenant's stores that have only MQTT sessions. Only the home needs those of other stores.
+    pub session_stores: BTreeSet<SiteName>,
+    /// Site that replaces a session store of this name, if its broker has had one.
+    pub successors: BTreeMap<SiteName, SiteName>,
+    /// True if this is a session store from which no path leads to the home.
+    pub is_isolated: bool,
     /// Permissions of the confined sites.
     pub confinement: Option<Arc<Confinement>>,
     /// Broker of each site, by the name of the site.
@@ -34,6 +40,11 @@ impl Sites {
     /// Returns the name of this store: that of its site, or `home`.
     pub(in crate::keeper) fn own_name(&self) -> &str {
         SiteName::store_name(self.own.as_ref())
+    }
+
+    /// Returns true if the tenant has stores besides its home.
+    pub(in crate::keeper) fn has_peers(&self) -> bool {
+        !self.all.is_empty() || !self.session_stores.is_empty()
     }
 
     /// Returns the region of another store, if that region is confined and differs from this store's region.

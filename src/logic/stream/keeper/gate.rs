@@ -58,7 +58,7 @@ use glocal_core::time::Time;
 
 pub(super) use self::claims::{Claim, ClaimCheck, check_direct_mirror};
 pub(super) use self::own::listed_for;
-pub(super) use self::publishes::{Acknowledgements, Publish, check_retained_publish};
+pub(super) use self::publishes::{Acknowledgements, Publish};
 pub(super) use self::quarantine::QuarantineTurn;
 use super::bounds::budget::{Amount, Work};
 use super::bounds::ledger::AccountId;

@@ -60,12 +60,17 @@ pub trait Permissions: Send + Sync {
         false
     }
 
+    /// Returns true if the sender is a store of the tenant that has only MQTT sessions.
+    fn is_session_store(&self) -> bool {
+        false
+    }
+
     /// Returns true if the sender is the tenant's home.
     fn is_home(&self) -> bool {
         false
     }
 
-    /// Returns the site at whose broker the message entered the mesh. Unlike a name in the payload, the sender cannot
+    /// Returns the site or session store at whose broker the message entered the mesh. Unlike a name in the payload, the sender cannot
     /// forge it.
     fn site(&self) -> Option<glocal_core::name::SiteName> {
         None

@@ -6,7 +6,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use glocal_core::access::bundle::RetainedTerms;
 use glocal_core::home::CHANGES_HEADER;
 use glocal_core::jetstream::ApiError;
 use glocal_core::mesh::routes::BrokerIndex;
@@ -55,7 +54,7 @@ impl Rehearsal {
         let mut rehearsal = Self { keeper: Keeper::new(quota, 0) };
         rehearsal.run(None);
         rehearsal.keeper.set_sites(sites);
-        rehearsal.keeper.set_retained(RetainedTerms { percent: 0, agent_percent: 0 });
+        rehearsal.keeper.writers.terms.retained_percent = 0;
         rehearsal
     }
 

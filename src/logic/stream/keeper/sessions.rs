@@ -12,6 +12,7 @@
 //! queue, for the messages that must keep this order. That queue is deleted when the connection closes.
 //!
 //! Each site and the home keep a queue for each other, see `peers`. Two sites exchange their messages through the home.
+//! In this module, a store that has only MQTT sessions also counts as a site.
 //!
 //! The store works in the keeper's steps and commits, so an event or a batch is sent only after its rows are stored.
 //!
@@ -25,10 +26,9 @@
 //! | `accounts` | the memory that each client identity holds |
 //! | `clients`, `subscriptions`, `deliver` | sessions of clients |
 //! | `ending` | deletion of sessions by an operator or an administrator |
-//! | `publish`, `fan_out` | accepts a message; appends it to the queues |
+//! | `admission`, `publish`, `fan_out` | refuses or accepts a message; appends it to the queues |
 //! | `scan` | retained messages for a new filter |
 //! | `wills`, `debts` | wills; deferred wills |
-//! | `newcomers` | subscriptions that other brokers may not know yet |
 //! | `stale` | retained messages that arrive after those of a later connection |
 //! | `transit` | the time that messages spend on a link |
 //! | `peers` | sessions of other stores |
@@ -45,6 +45,7 @@ use super::bounds::ledger::AccountId;
 use super::{Keeper, MissingRows, Operation, Progress, StepError, done};
 
 mod accounts;
+mod admission;
 mod audit;
 mod authors;
 mod clients;
@@ -56,7 +57,6 @@ mod fan_out;
 mod filters;
 mod host;
 mod maintenance;
-mod newcomers;
 mod peers;
 mod publish;
 mod queues;
@@ -71,13 +71,13 @@ mod trim;
 mod unused;
 mod wills;
 
+use admission::Gaps;
 use clients::Client;
 use debts::Debts;
 pub(super) use ending::Ending;
 use fan_out::FanOut;
 use filters::Filters;
 use maintenance::Maintenance;
-use newcomers::Newcomers;
 use peers::Peer;
 pub(super) use peers::is_peer_request;
 pub(super) use publish::AcceptedPublish;
@@ -85,7 +85,6 @@ use queues::Queues;
 pub use report::{HolderReport, Receiver, SessionReport, SessionsReport};
 use scan::{OwedValues, Scans};
 pub(super) use subscriptions::SubscriptionChange;
-pub(super) use transit::Transits;
 use trim::Trimming;
 pub(super) use wills::AcceptedWill;
 
@@ -96,12 +95,11 @@ type Number = u32;
 #[derive(Debug)]
 pub(super) struct Sessions {
     terms: MqttTerms,
-    /// True if the session store is dropped when the keeper next resets. Its rows are kept.
-    is_switched_off: bool,
     /// State that was last reported to the broker.
     state: StoreState,
     /// Latest time of a publish that the store may have failed to queue.
     gap_at: Option<Time>,
+    gaps: Gaps,
     /// Sessions of clients, including ended ones whose rows are still being deleted.
     clients: BTreeMap<Number, Box<Client>>,
     /// Clients whose session has not ended, by agent and client id.
@@ -120,7 +118,6 @@ pub(super) struct Sessions {
     /// Messages that are not in all their queues yet. Every other change waits for them.
     fan_outs: VecDeque<FanOut>,
     debts: Debts,
-    newcomers: Newcomers,
     /// Unfinished scans for the retained messages of new filters, by session.
     scans: BTreeMap<Number, Scans>,
     /// Unfinished scans that were loaded from the rows, and that the start has yet to resume.
@@ -139,9 +136,9 @@ impl Sessions {
     pub(super) fn new(terms: MqttTerms) -> Self {
         Self {
             terms,
-            is_switched_off: false,
             state: StoreState::Opening,
             gap_at: None,
+            gaps: Gaps::default(),
             clients: BTreeMap::new(),
             by_key: BTreeMap::new(),
             attached: BTreeMap::new(),
@@ -154,7 +151,6 @@ impl Sessions {
             filters: Filters::default(),
             fan_outs: VecDeque::new(),
             debts: Debts::default(),
-            newcomers: Newcomers::default(),
             scans: BTreeMap::new(),
             loaded_scans: Vec::new(),
             ready: BTreeSet::new(),

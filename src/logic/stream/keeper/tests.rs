@@ -372,7 +372,13 @@ impl Home {
         let gate = std::mem::take(&mut self.keeper.gate);
         let memory_bytes_max = self.keeper.memory_bytes_max;
         self.keeper = Keeper { gate, memory_bytes_max, ..Keeper::new(self.keeper.quota, 8) };
-        self.keeper.set_mqtt(self.mqtt);
+        self.set_mqtt(self.mqtt);
+    }
+
+    /// Gives the keeper its limits for MQTT. With `None`, it has no sessions.
+    pub(super) fn set_mqtt(&mut self, terms: Option<MqttTerms>) {
+        self.mqtt = terms;
+        terms.into_iter().for_each(|terms| self.keeper.set_mqtt(terms, true));
     }
 
     /// Sends a request and returns its answer.

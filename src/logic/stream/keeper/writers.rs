@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use glocal_core::access::bundle::{MqttTerms, RetainedTerms};
+use glocal_core::access::bundle::MqttTerms;
 use glocal_core::jetstream::ApiError;
 use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM};
 use glocal_core::outcome::StoreResource;
@@ -17,7 +17,6 @@ use glocal_core::outcome::StoreResource;
 use super::bounds::ledger::{AccountId, Ledger, Resource};
 use super::publishing::headers::{raw_value, without};
 use super::publishing::messages::READ_AHEAD;
-use super::sessions::Transits;
 use super::state::audit::rows_of;
 use super::{Keeper, MissingRows, Owner, StepError, StreamId};
 use crate::key::{Key, Kind};
@@ -41,13 +40,13 @@ const RESERVE_DIVISOR: u64 = 4;
 /// State of the accounting of retained messages.
 #[derive(Debug, Default)]
 pub(super) struct Writers {
-    /// Terms of the open session store, also while it is taken out of the keeper.
-    pub(super) sessions: Option<MqttTerms>,
-    /// Limits without a session store.
-    terms: RetainedTerms,
+    /// True if the session store is open, also while it is taken out of the keeper.
+    pub(super) has_sessions: bool,
+    pub(super) terms: MqttTerms,
+    /// See [`Terms::expects_mqtt`](crate::home::Terms::expects_mqtt).
+    pub(super) expects_mqtt: bool,
     /// Sequences whose messages are not charged yet.
     uncounted: Range<u64>,
-    pub(super) transits: Transits,
 }
 
 /// Value that a new retained message replaces.
@@ -86,16 +85,11 @@ pub(super) fn percent_of(bytes: u64, percent: u8) -> u64 {
 impl Writers {
     /// Returns the state for a keeper that reads its rows again.
     pub(super) fn after_reset(self) -> Self {
-        Self { sessions: None, uncounted: 0..0, ..self }
+        Self { has_sessions: false, uncounted: 0..0, ..self }
     }
 }
 
 impl Keeper {
-    /// Sets the limits that apply without a session store.
-    pub(crate) const fn set_retained(&mut self, terms: RetainedTerms) {
-        self.writers.terms = terms;
-    }
-
     /// Begins to count the retained messages that were stored before the start.
     pub(super) fn open_writers(&mut self) {
         let state = self.catalog.stream_id(RETAINED_STREAM).and_then(|stream| self.state(stream)).ok();
@@ -119,14 +113,13 @@ impl Keeper {
     /// exceed the queues' limit for a while, but the excess does not reduce the capacity of streams.
     #[inline]
     pub(super) fn queued_bytes(&self) -> u64 {
-        let Some(terms) = &self.writers.sessions else { return 0 };
-        self.ledger.total(Resource::Queued).min(percent_of(self.quota.bytes, terms.queues_percent))
+        self.ledger.total(Resource::Queued).min(percent_of(self.quota.bytes, self.writers.terms.queues_percent))
     }
 
     pub(super) fn retained_limits(&self) -> RetainedLimits {
-        let terms = self.writers.sessions.map_or(self.writers.terms, MqttTerms::retained);
-        let all = percent_of(self.quota.bytes, terms.percent);
-        RetainedLimits { all, one_writer: percent_of(all, terms.agent_percent) }
+        let terms = self.writers.terms;
+        let all = percent_of(self.quota.bytes, terms.retained_percent);
+        RetainedLimits { all, one_writer: percent_of(all, terms.retained_agent_percent) }
     }
 
     /// Checks the limits of the writer, if a message from a client of this store is a retained message.
@@ -214,7 +207,7 @@ impl Keeper {
     /// At a site, checks that there is capacity to queue a retained message or a deletion for the home. No limit may
     /// drop it later.
     pub(super) fn check_pending(&mut self, message: &Stored) -> Result<(), ApiError> {
-        if self.site().is_none() || self.writers.sessions.is_none() {
+        if self.site().is_none() || !self.writers.has_sessions {
             return Ok(());
         }
         let writer = writer_in(&message.headers);

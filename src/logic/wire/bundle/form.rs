@@ -88,6 +88,7 @@ impl Layout for Section {
             // Restore the fields whose values are carried by extensions.
             section.complete_home();
             section.complete_sites();
+            section.complete_session_stores();
             section.decode_fleet_rules();
         }
         Ok(section)
@@ -204,7 +205,7 @@ macro_rules! plain_section {
         }
 
         fn read_plain_section(from: &mut impl Decoder) -> Result<Section, Fault> {
-            Ok(Section { $($field: Form::read(from)?,)* sites: Vec::new(), extensions: Vec::new() })
+            Ok(Section { $($field: Form::read(from)?,)* sites: Vec::new(), session_stores: Vec::new(), extensions: Vec::new() })
         }
     };
 }

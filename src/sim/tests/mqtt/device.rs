@@ -92,6 +92,7 @@ impl Device {
         while let [first, length, body @ ..] = packets {
             // Only these two kinds are not also packets of a client. Both are short.
             let bytes = match *first {
+                CONNACK if body[1] != 0 => 2 + usize::from(*length),
                 CONNACK => self.on_connected(body[0] == 1).map(|()| 2 + usize::from(*length))?,
                 SUBACK => {
                     self.is_subscribed = body[usize::from(*length) - 1] < FAILURE;

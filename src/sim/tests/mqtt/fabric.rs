@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use glocal_core::access::bundle::MqttTerms;
 use glocal_core::time::Time;
 use glocal_engine::driver::Command;
 use glocal_engine::session::mqtt::ParkedSessions;
@@ -26,8 +25,6 @@ pub(super) struct Fabric {
     pub(super) devices: Vec<Device>,
     /// For each device, the time from which it connects.
     pub(super) awake_at: Vec<Time>,
-    /// Time since which all sessions get their messages only from stores, and so in order.
-    pub(super) ordered_since: Time,
     /// The open connection of each device.
     connections: Vec<Option<Connection>>,
     /// Sessions that have outlasted their connections.
@@ -47,8 +44,8 @@ impl Fabric {
         let nodes = 0..world.plan.nodes.len();
         let disks = nodes.clone().map(|_| Disk::default()).collect();
         let processes = nodes.clone().map(|_| None).collect();
-        let (devices, awake_at, ordered_since, connections, remainders) = Default::default();
-        let mut fabric = Self { world, disks, devices, awake_at, ordered_since, connections, remainders, processes };
+        let (devices, awake_at, connections, remainders) = Default::default();
+        let mut fabric = Self { world, disks, devices, awake_at, connections, remainders, processes };
         nodes.into_iter().try_for_each(|node| fabric.restart(node))?;
         Ok(fabric)
     }
@@ -88,10 +85,9 @@ impl Fabric {
         }
     }
 
-    /// Gives one broker a bundle with stored sessions.
-    pub(super) fn store_sessions(&mut self, node: usize) {
-        self.world.log_event(|| format!("node {node} gets the bundle with stored sessions"));
-        self.world.plan.mqtt = Some(MqttTerms::default());
+    /// Gives one broker the bundle of the plan.
+    pub(super) fn give_bundle(&mut self, node: usize) {
+        self.world.log_event(|| format!("node {node} gets the new bundle"));
         self.world.brokers[node].as_ref().unwrap().tenants.renew(self.world.plan.sections()).unwrap();
         self.processes[node].as_mut().unwrap().store.follow_bundle();
     }

@@ -42,7 +42,7 @@ pub(super) struct Delivery {
 }
 
 /// Checks the first four guarantees for one subscriber. Returns the number of messages that it was owed.
-pub(super) fn check_messages(devices: &[Device], subscriber: &Device, ordered_since: Time) -> Result<usize, Violation> {
+pub(super) fn check_messages(devices: &[Device], subscriber: &Device) -> Result<usize, Violation> {
     let Some(((filter, _), known_since)) = subscriber.subscription.zip(subscriber.known_since) else { return Ok(0) };
     let name = subscriber.number;
     let mut arrived = BTreeSet::new();
@@ -57,8 +57,7 @@ pub(super) fn check_messages(devices: &[Device], subscriber: &Device, ordered_si
             let earlier = latest.get(&publisher).copied();
             latest.insert(publisher, number.max(earlier.unwrap_or(0)));
             // If the first copy of a message has expired, the publisher's retransmission is the first that arrives.
-            let is_in_order =
-                earlier < Some(number) || message.sent_at < ordered_since || message.expiry_seconds.is_some();
+            let is_in_order = earlier < Some(number) || message.expiry_seconds.is_some();
             ensure!(is_in_order, "device {name} gets {id:?} after {earlier:?}: {message:?}");
         } else {
             ensure!(delivery.qos != Qos::Two, "device {name} gets {id:?} twice: {message:?}");

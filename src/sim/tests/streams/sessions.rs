@@ -116,7 +116,6 @@ impl Trial {
             is_clean: false,
             expiry_seconds: 86_400,
             will: None,
-            live_until: Time::IMMEDIATELY,
         };
         self.request(number, Request::Open(attachment, open));
     }
@@ -164,7 +163,6 @@ impl Trial {
                 elsewhere: StoredReceivers::All,
                 key: Some(Arc::clone(&device.key)),
                 packet_id: Some(OpenId { id, fingerprint: id.into(), is_duplicate }),
-                is_arrival: false,
                 sent_at: now,
                 follows_since,
             };
@@ -202,10 +200,9 @@ impl Trial {
                 device.is_open = true;
                 completed = opened.releasing;
             }
-            Event::Declined | Event::Detached => return self.disconnect(number),
+            Event::Detached => return self.disconnect(number),
             Event::Subscribed(refused) => assert!(refused.is_empty()),
             Event::Delivery(delivery) => answers.push(device.receive(&delivery)),
-            Event::Value(_) => {}
             Event::Received(id) => completed.push(id),
             Event::Released(id) => device.orders.retain(|order| order.number != id),
         }

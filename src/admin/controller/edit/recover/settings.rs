@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use glocal_core::access::bundle::{EdgeTerms, MqttTerms, RetainedTerms, Section, Site, StreamTerms};
+use glocal_core::access::bundle::{EdgeTerms, MqttTerms, Section, Site, StreamTerms};
 use glocal_core::name::{Class, Label};
 use glocal_core::quota::rate::RateLimits;
 use toml_edit::{InlineTable, Table, Value, value};
@@ -34,6 +34,7 @@ pub(super) fn tenant_settings(section: &Section, inherits_limits: bool) -> Setti
         administrators,
         streams,
         sites: _,
+        session_stores: _,
         extensions: _,
     } = section;
     let mut settings = Settings::new();
@@ -64,7 +65,10 @@ pub(super) fn tenant_settings(section: &Section, inherits_limits: bool) -> Setti
     settings.insert("home", home.unwrap_or_else(|| "off".into()));
     if let Some(terms) = streams {
         add_quotas(&mut settings, terms);
-        settings.insert("mqtt", mqtt_table(section, inherits_limits).into());
+        let mqtt = mqtt_table(section, inherits_limits);
+        if !mqtt.is_empty() {
+            settings.insert("mqtt", mqtt.into());
+        }
         if section.extension(glocal_core::access::bundle::CONFINED_SITES).is_some() {
             settings.insert("confine_sites", true.into());
         }
@@ -132,31 +136,17 @@ fn add_quotas(settings: &mut Settings, terms: &StreamTerms) {
 
 /// Returns a tenant's `mqtt` table. Default limits are written too if the tenant would otherwise inherit other ones.
 fn mqtt_table(section: &Section, inherits_limits: bool) -> InlineTable {
-    let terms = section.mqtt();
-    let mut table = InlineTable::from_iter([("stored", terms.is_some())]);
-    let terms = terms.filter(|terms| inherits_limits || *terms != MqttTerms::default());
-    if let Some(terms) = terms {
-        table.extend([
-            ("session_expiry", number(terms.session_seconds)),
-            ("backlog_messages", number(terms.backlog_messages)),
-            ("backlog_bytes", number(terms.backlog_bytes)),
-            ("queues_percent", number(terms.queues_percent)),
-        ]);
-        if !inherits_limits && terms.backlog_messages == MqttTerms::default().backlog_messages {
-            table.remove("backlog_messages");
-        }
-        if !inherits_limits && terms.backlog_bytes == MqttTerms::default().backlog_bytes {
-            table.remove("backlog_bytes");
-        }
-    }
-    let retained = section.retained();
-    if terms.is_some() || inherits_limits || retained != RetainedTerms::default() {
-        table.extend([
-            ("retained_percent", number(retained.percent)),
-            ("retained_agent_percent", number(retained.agent_percent)),
-        ]);
-    }
-    table
+    let (terms, default) = (section.mqtt(), MqttTerms::default());
+    let limits: [(_, u64, u64); 6] = [
+        ("session_expiry", terms.session_seconds.into(), default.session_seconds.into()),
+        ("backlog_messages", terms.backlog_messages.into(), default.backlog_messages.into()),
+        ("backlog_bytes", terms.backlog_bytes, default.backlog_bytes),
+        ("queues_percent", terms.queues_percent.into(), default.queues_percent.into()),
+        ("retained_percent", terms.retained_percent.into(), default.retained_percent.into()),
+        ("retained_agent_percent", terms.retained_agent_percent.into(), default.retained_agent_percent.into()),
+    ];
+    let written = limits.into_iter().filter(|(_, found, default)| inherits_limits || found != default);
+    written.map(|(key, found, _)| (key, number(found))).collect()
 }
 
 /// Adds a setting, unless it has its default value.

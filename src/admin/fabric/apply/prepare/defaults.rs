@@ -3,8 +3,8 @@
 //!
 //! A default never takes a tenant's streams away, and never gives a running fabric a re-signer.
 //!
-//! The file `bundle/default-homes` lists the tenants, one per line, that got their home when the plan had only one
-//! broker.
+//! The file `bundle/default-homes` lists the tenants, one per line, that got their home by default: when the plan had
+//! only one broker, or because of an MQTT port.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -72,10 +72,13 @@ impl Work<'_> {
         let by_default = self.plan.tenants.iter().filter(|tenant| self.plan.omitted.home.contains_key(&tenant.id));
         let gaining: Vec<_> = by_default.filter(|tenant| tenant.streams.is_some() && had_none(&tenant.id)).collect();
         if let Some(terms) = gaining.first().and_then(|tenant| tenant.streams.as_ref()) {
+            let broker = match self.plan.nodes.len() {
+                1 => format!("the only broker, {},", terms.home),
+                _ => "the broker with the highest role".to_owned(),
+            };
             self.notes.push(format!(
-                "home: by default the only broker, {}, stores streams on its disk for these tenants: {}. To prevent \
-                 it, set home = \"off\"",
-                terms.home,
+                "home: by default {broker} stores streams on its disk for these tenants: {}. To prevent it, set \
+                 home = \"off\"",
                 join_first_few(gaining.iter().map(|tenant| &tenant.id))
             ));
         }
@@ -115,8 +118,8 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Gives each `entitled` tenant without a `home` setting its last home, if that broker still serves the tenant.
-    /// Returns these tenants.
+    /// Gives each tenant without a `home` setting its last home, if it is `entitled` or needs a home for MQTT, and if
+    /// that broker still serves the tenant. Returns the tenants with a default home.
     fn restore_homes(
         &mut self,
         plan: &mut Plan,
@@ -130,7 +133,7 @@ impl Work<'_> {
             let Some(homeless) = self.plan.omitted.home.get(&tenant.id) else { continue };
             // A cell is never a default.
             if let Some(home @ Home::Broker(broker)) = known.homes.last(&tenant.id)
-                && entitled.contains(&tenant.id)
+                && (entitled.contains(&tenant.id) || tenant.streams.is_some())
                 && self.plan.node(broker).is_some()
                 && served
                     .entry(broker)
@@ -138,6 +141,8 @@ impl Work<'_> {
                     .contains(&tenant.id)
             {
                 tenant.streams = Some(homeless.quotas.terms_at(home.clone()));
+            }
+            if tenant.streams.is_some() {
                 kept.insert(tenant.id.clone());
             } else if let Some(problem) = &homeless.unused_quota_error {
                 let text = format!("{}: {}", problem.path, problem.message);

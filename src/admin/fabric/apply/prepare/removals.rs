@@ -56,7 +56,7 @@ impl Work<'_> {
             let id = &section.tenant;
             if held.section(id.as_str()).is_none_or(|before| section.has_replaced(id, before)) {
                 stores.history_mut(id).disown(|site, generation| {
-                    !section.stores().any(|store| store.site == site && store.terms.generation == generation)
+                    !section.all_stores().any(|store| store.site == site && store.terms.generation == generation)
                 });
             }
         }

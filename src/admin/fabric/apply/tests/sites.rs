@@ -6,7 +6,7 @@ use super::*;
 
 /// Returns a plan in which edges carry `t` along `r/a`, `r/b`, `r/c` and `r/db`. `r/lone` has no edge, and `s/far`
 /// lacks the tenant.
-fn with(keys: &str, sites: &[(&str, &str)]) -> Result<Plan, String> {
+fn text_with(keys: &str, sites: &[(&str, &str)]) -> String {
     let site = |(name, broker): &(&str, &str)| format!("[[tenant.site]]\nname = '{name}'\nbroker = '{broker}'\n");
     let mut text = "fabric = 'f'\noperator = 'o'\nregion = [{ name = 'r' }, { name = 's' }]\n".to_owned();
     text += &format!("[[tenant]]\nid = 't'\nregions = ['r']\n{keys}\n{}", sites.iter().map(site).collect::<String>());
@@ -17,7 +17,11 @@ fn with(keys: &str, sites: &[(&str, &str)]) -> Result<Plan, String> {
     for (number, (dial, accept)) in [("r/a", "r/b"), ("r/b", "r/c"), ("r/c", "r/db")].iter().enumerate() {
         text += &format!("[[edge]]\nname = 'e{number}'\ndial = '{dial}'\naccept = '{accept}'\ntenants = ['t']\n");
     }
-    Plan::parse(&text, "p").map_err(|error| error.to_string())
+    text
+}
+
+fn with(keys: &str, sites: &[(&str, &str)]) -> Result<Plan, String> {
+    Plan::parse(&text_with(keys, sites), "p").map_err(|error| error.to_string())
 }
 
 fn fabric(home: &str) -> Fabric {
@@ -143,17 +147,53 @@ fn stores_compress_unless_their_tenant_is_sealed_or_switches_it_off() {
 }
 
 #[test]
-fn the_limits_of_retained_messages_reach_the_section_also_without_stored_sessions() {
-    for (keys, percent, extensions) in [
-        ("", 25, 0),
-        ("mqtt = { retained_percent = 60 }", 60, 1),
-        ("mqtt = { stored = true, retained_percent = 60 }", 60, 0),
+fn the_limits_of_mqtt_reach_the_section_whatever_an_old_plan_says_about_storing() {
+    for (keys, percent) in [
+        ("", 25),
+        ("mqtt = { retained_percent = 60 }", 60),
+        ("mqtt = { stored = true, retained_percent = 60 }", 60),
+        ("mqtt = { stored = false, retained_percent = 60 }", 60),
     ] {
         let bundle = fabric(&format!("home = 'r/a'\n{keys}")).bundle("bundle/bundle.glocal");
-        let section = bundle.section("t").unwrap();
-        let own_extensions = section.extensions.iter().filter(|extension| extension.kind == 13).count();
-        assert_eq!((section.retained().percent, own_extensions), (percent, extensions), "{keys}");
+        assert_eq!(bundle.section("t").unwrap().mqtt().retained_percent, percent, "{keys}");
     }
+}
+
+/// Returns the plan of [`with`], with an MQTT port at some brokers.
+fn with_ports(keys: &str, sites: &[(&str, &str)], brokers: &[&str]) -> Plan {
+    let add_port = |text: String, broker| {
+        text.replace(&format!("name = '{broker}'\n"), &format!("name = '{broker}'\nmqtt_port = 8883\n"))
+    };
+    Plan::parse(&brokers.iter().fold(text_with(keys, sites), add_port), "p").unwrap()
+}
+
+/// Applies a plan, and returns the name, the broker and the generation of each store.
+fn stores_after(fabric: &Fabric, plan: &Plan) -> Vec<String> {
+    fabric.apply(plan).unwrap();
+    let bundle = fabric.bundle("bundle/bundle.glocal");
+    let stores = bundle.section("t").unwrap().all_stores();
+    stores.map(|store| format!("{} {} {}", store.name(), store.terms.home, store.terms.generation)).collect()
+}
+
+#[test]
+fn an_mqtt_port_gives_its_broker_a_store_and_its_tenant_a_home() {
+    let brokers = ["r/b", "r/lone", "s/far"];
+    let fabric = fabric("");
+    assert_eq!(stores_after(&fabric, &with_ports("home = 'off'", &[], &brokers)), [""; 0]);
+    assert_eq!(stores_after(&fabric, &with_ports("", &[], &brokers)), ["home r/a 1", "r_b r/b 1", "r_lone r/lone 1"]);
+    let bundle = fabric.bundle("bundle/bundle.glocal");
+    let section = bundle.section("t").unwrap();
+    assert_eq!(section.session_stores.iter().map(|store| store.is_isolated).collect::<Vec<_>>(), [false, true]);
+    assert!(section.sites().is_empty() && section.confined_regions().is_empty());
+}
+
+#[test]
+fn a_store_keeps_its_generation_when_it_becomes_a_site_and_its_name_when_the_site_ends() {
+    let fabric = fabric("home = 'r/a'");
+    let stores = |sites| stores_after(&fabric, &with_ports("home = 'r/a'", sites, &["r/b"]));
+    assert_eq!(stores(&[]), ["home r/a 1", "r_b r/b 1"]);
+    assert_eq!(stores(&[("plant", "r/b")]), ["home r/a 1", "plant r/b 1"]);
+    assert_eq!(stores(&[]), ["home r/a 1", "plant r/b 1"]);
 }
 
 #[test]

@@ -44,12 +44,12 @@ impl OrphanedStreams {
     }
 }
 
-/// Returns true if the bundle names this broker as the home of a tenant, or as one of its sites.
+/// Returns true if the bundle names this broker as any store of a tenant.
 pub(super) fn is_store_of(trust: &Trust, tenant: &TenantId) -> bool {
-    trust.bundle().section(tenant.as_str()).is_some_and(|section| section.store_at(trust.node()).is_some())
+    trust.bundle().section(tenant.as_str()).is_some_and(|section| section.any_store_at(trust.node()).is_some())
 }
 
-fn warning(tenant: &TenantId) -> String {
+pub(crate) fn warning(tenant: &TenantId) -> String {
     format!(
         "this broker still has streams of '{tenant}', but its bundle names it neither as their home nor as a site; if that is \
          intended, save them with 'glocal stream export', and delete them with 'glocal stream erase'"

@@ -7,6 +7,8 @@
 //! until the operator has imported, erased or confirmed each one. Until then, their publishes fail unless a known
 //! stream stores them. An empty file means that no streams are missing.
 //!
+//! A store that has only MQTT sessions is listed, too, but starts empty and refuses nothing.
+//!
 //! A broker that first starts during a network partition cannot query the controller. The file `unasked-streams` then
 //! lists the tenants until the controller has responded.
 //!
@@ -148,7 +150,7 @@ fn has_any_store(config: &Config) -> bool {
 /// Returns the tenants that the bundle assigns to this broker's embedded store.
 fn stored_here<'b>(config: &'b Config, bundle: &'b Bundle) -> impl Iterator<Item = TenantId> + 'b {
     let is_embedded = |store: Store<'_>| !store.terms.home.is_cell();
-    let here = bundle.sections().filter(move |section| section.store_at(&config.node).is_some_and(is_embedded));
+    let here = bundle.sections().filter(move |section| section.any_store_at(&config.node).is_some_and(is_embedded));
     here.map(|section| section.tenant.clone())
 }
 
@@ -215,8 +217,8 @@ impl MissingStreams {
             return None;
         }
         Some(format!(
-            "this broker has started without its store, so earlier streams of {names} are missing, and publishes fail \
-             unless a known stream takes them; restore each tenant with 'glocal stream import --replace', or go on without \
+            "this broker has started without its store, so earlier streams of {names} are missing, with their MQTT \
+             sessions. At a home or a site, publishes fail unless a known stream takes them; restore each tenant with 'glocal stream import --replace', or go on without \
              them with 'glocal stream confirm'"
         ))
     }

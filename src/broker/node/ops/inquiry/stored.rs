@@ -55,10 +55,12 @@ impl InquiryJob<'_> {
     ) -> Result<Ended, String> {
         selection.check().map_err(|mistake| mistake.to_string())?;
         let section = tenant.section();
-        if section.mqtt().is_none() || section.store_at(&self.context.shared.node).is_none() {
+        let is_off = tenant.session_store() == StoreState::Off;
+        // A store without streams stays off until it has had a session.
+        if section.any_store_at(&self.context.shared.node).is_none_or(|store| is_off && !store.has_streams) {
             return Ok(Ended { sessions: 0, messages: 0 });
         }
-        if tenant.session_store() == StoreState::Off {
+        if is_off {
             return Err("it does not serve the stored sessions now, as when it stands by in a cell".to_owned());
         }
         let (ticket, response) = self.context.streams.endings.begin();

@@ -51,6 +51,7 @@ const fn level_and_title(reason: Reason) -> (Level, &'static str) {
         Reason::Rekey => (Warning, "A rekey is under way"),
         Reason::RootKey => (Warning, "The root's key is on this machine"),
         Reason::PortClosed => (Warning, "A port of the plan is closed"),
+        Reason::PortUnplanned => (Critical, "The plan lacks this broker's MQTT port"),
         Reason::RestartAwaited => (Warning, "A change needs a restart"),
         Reason::System => (Warning, "The system slows this broker"),
         Reason::StreamsLeft => (Warning, "The store has streams that it no longer serves"),

@@ -106,7 +106,9 @@ pub(in crate::ops) async fn uncollected(
     }
     let streams = store.owned(&store.survey.streams).filter(|(_, stream)| stream.uncollected > 0);
     let sessions = store.owned(&store.survey.mqtt).flat_map(|(_, report)| &report.clients);
+    let peers = store.owned(&store.survey.mqtt).flat_map(|(_, report)| &report.peers);
     Ok(Uncollected {
+        for_home: peers.map(|peer| peer.backlog).max(),
         node: context.shared.node.to_string(),
         in_streams: store.owned(&store.survey.tenants).map(|(_, storage)| storage.uncollected).sum(),
         streams: streams.map(|(_, stream)| stream.name.clone()).collect(),

@@ -4,9 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use glocal_core::access::bundle::{
-    Bundle, BundleState, EdgeTerms, Home, KNOWN_EXTENSIONS, RetainedTerms, Section, Site,
-};
+use glocal_core::access::bundle::{Bundle, BundleState, EdgeTerms, Home, KNOWN_EXTENSIONS, Section, Site};
 use glocal_core::name::{Class, Label};
 use glocal_core::quota::rate::RateLimits;
 use glocal_core::text::hex;
@@ -109,6 +107,7 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
         administrators,
         streams,
         sites,
+        session_stores: _,
         extensions,
     } = section;
     let superuser = if is_superuser { ", superuser" } else { "" };
@@ -139,10 +138,10 @@ fn tenant_lines(section: &Section, is_superuser: bool) -> Vec<String> {
     if !sites.is_empty() && !section.compresses() {
         lines.push("    copies  not compressed".to_owned());
     }
-    lines.extend(section.mqtt().map(|terms| format!("    MQTT    sessions {terms}")));
-    if section.mqtt().is_none() && section.retained() != RetainedTerms::default() {
-        lines.push(format!("    MQTT    retained messages have {}", section.retained()));
+    if section.plans_mqtt() {
+        lines.push(format!("    MQTT    sessions {}", section.mqtt()));
     }
+    lines.extend(section.session_stores.iter().map(|store| format!("    MQTT    store on {}", store.site.terms.home)));
     for issuer in issuers {
         lines.push(format!("    issuer  {} in {}", short(&issuer.key), join(issuer.regions.iter())));
     }
@@ -276,6 +275,7 @@ fn section_document(section: &Section) -> Value {
         administrators,
         streams,
         sites,
+        session_stores: _,
         extensions,
     } = section;
     let issuers: Vec<Value> =
@@ -293,7 +293,8 @@ fn section_document(section: &Section) -> Value {
         "excluded_brokers": texts(&Vec::from_iter(section.excluded_brokers())),
         "compress": section.compresses(),
         "confine_sites": section.confines_sites(),
-        "mqtt": section.mqtt().map(|terms| json!({
+        "session_stores": section.session_stores.iter().map(|store| store.site.terms.home.to_string()).collect::<Vec<_>>(),
+        "mqtt": section.streams.is_some().then(|| section.mqtt()).map(|terms| json!({
             "session_expiry_seconds": terms.session_seconds,
             "backlog_messages": terms.backlog_messages,
             "backlog_bytes": terms.backlog_bytes,

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{AgentRule, CONFINED_SITES, Extension, Fleet, Section, subject_for_rules};
+use super::{AgentRule, CONFINED_SITES, Extension, Fleet, Section, SessionStore, subject_for_rules};
 use crate::access::identity::Principal;
 use crate::deny::Deny;
 use crate::home::EVENT_PREFIX;
@@ -115,10 +115,17 @@ impl Section {
         if self.sites.is_empty() || !self.confines_sites() {
             return None;
         }
-        let sites: BTreeMap<_, _> = self.distant_sites().map(|(site, region)| (site.clone(), region.clone())).collect();
+        let mut sites: BTreeMap<_, _> =
+            self.distant_sites().map(|(site, region)| (site.clone(), region.clone())).collect();
         let regions: BTreeSet<_> = sites.values().cloned().collect();
         if regions.is_empty() {
             return None;
+        }
+        // A session store is confined with its region, but confines none itself.
+        for SessionStore { site, .. } in &self.session_stores {
+            if let Some(region) = site.broker().and_then(|broker| regions.get(broker.region())) {
+                sites.insert(site.name.clone(), region.clone());
+            }
         }
         Some(Confinement { tenant: self.tenant.clone(), rules: self.rules.clone(), regions, sites })
     }

@@ -38,8 +38,8 @@ pub const SITES: u16 = 5;
 /// only signers use it.
 pub const SUCCESSORS: u16 = 6;
 
-/// Type of the extension with the [terms of stored MQTT sessions](super::MqttTerms). It is not critical: a broker that
-/// does not know it keeps the sessions in memory.
+/// Type of the extension with the [terms of stored MQTT sessions](super::MqttTerms). It is not critical, because only
+/// stores use it.
 pub(super) const STORED_MQTT: u16 = 7;
 
 /// Type of the critical extension of a section that may have [rules for fleets](super::Fleet). It has no bytes.
@@ -60,8 +60,8 @@ pub(super) const METERED_EDGES: u16 = 11;
 /// not know it keeps its clients.
 pub const PAUSED_SITES: u16 = 12;
 
-/// Type of the extension with the [limits of retained messages](Section::retained) of a tenant without stored sessions.
-/// It is not critical: a broker that does not know it has no such limits.
+/// Type of the extension with only the limits of retained messages. Stored bundles may have it in place of
+/// [`STORED_MQTT`].
 pub(super) const RETAINED_LIMITS: u16 = 13;
 
 /// Type of the extension with which the plan [confines a tenant's sites](super::Confinement). It has no bytes. It is
@@ -84,6 +84,9 @@ pub const LINES: u16 = 21;
 /// not know it treats every revocation as the answer to a theft.
 pub const ROUTINE_REVOCATIONS: u16 = 22;
 
+/// Type of the extension with a tenant's [session stores](super::SessionStore). It is not critical.
+pub(super) const SESSION_STORES: u16 = 23;
+
 /// Types of extensions that this release knows, in ascending order.
 pub const KNOWN_EXTENSIONS: &[u16] = &[
     OWN_CAS,
@@ -104,6 +107,7 @@ pub const KNOWN_EXTENSIONS: &[u16] = &[
     GRACE_PERIODS,
     LINES,
     ROUTINE_REVOCATIONS,
+    SESSION_STORES,
 ];
 
 /// Number of bytes at the start of a section's id that do not depend on its critical types.
@@ -194,6 +198,7 @@ impl Section {
         }
         self.check_home()?;
         self.check_sites()?;
+        self.check_session_stores()?;
         self.check_own_cas()
     }
 

@@ -29,26 +29,17 @@ pub struct MqttTerms {
     pub retained_agent_percent: u8,
 }
 
-/// Limits of the retained messages at each store of a tenant. They also apply without stored sessions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RetainedTerms {
-    /// Share of the store's quota for retained messages.
-    pub percent: u8,
-    /// Share of the retained messages' quota that one agent may use.
-    pub agent_percent: u8,
-}
-
 impl MqttTerms {
-    /// Returns the limits of retained messages.
-    #[must_use]
-    pub const fn retained(self) -> RetainedTerms {
-        RetainedTerms { percent: self.retained_percent, agent_percent: self.retained_agent_percent }
-    }
-}
-
-impl Default for RetainedTerms {
-    fn default() -> Self {
-        MqttTerms::default().retained()
+    /// Ignores trailing bytes, which later releases may add.
+    fn decode(mut bytes: &[u8]) -> Option<Self> {
+        Some(Self {
+            session_seconds: bytes.try_get_u32_le().ok()?,
+            backlog_messages: bytes.try_get_u32_le().ok()?,
+            backlog_bytes: bytes.try_get_u64_le().ok()?,
+            queues_percent: bytes.try_get_u8().ok()?,
+            retained_percent: bytes.try_get_u8().ok()?,
+            retained_agent_percent: bytes.try_get_u8().ok()?,
+        })
     }
 }
 
@@ -66,25 +57,29 @@ impl Default for MqttTerms {
 }
 
 impl Section {
-    /// Returns the limits of stored MQTT sessions, or `None` if sessions are kept in memory. Ignores trailing bytes,
-    /// which later releases may add.
+    /// Returns the limits of stored MQTT sessions and retained messages.
     #[must_use]
-    pub fn mqtt(&self) -> Option<MqttTerms> {
-        let mut bytes = self.extension(STORED_MQTT)?;
-        Some(MqttTerms {
-            session_seconds: bytes.try_get_u32_le().ok()?,
-            backlog_messages: bytes.try_get_u32_le().ok()?,
-            backlog_bytes: bytes.try_get_u64_le().ok()?,
-            queues_percent: bytes.try_get_u8().ok()?,
-            retained_percent: bytes.try_get_u8().ok()?,
-            retained_agent_percent: bytes.try_get_u8().ok()?,
-        })
+    pub fn mqtt(&self) -> MqttTerms {
+        if let Some(terms) = self.extension(STORED_MQTT).and_then(MqttTerms::decode) {
+            return terms;
+        }
+        match self.extension(RETAINED_LIMITS) {
+            Some(&[retained_percent, retained_agent_percent, ..]) => {
+                MqttTerms { retained_percent, retained_agent_percent, ..MqttTerms::default() }
+            }
+            _ => MqttTerms::default(),
+        }
     }
 
-    /// Sets [`Self::mqtt`].
-    pub fn set_mqtt(&mut self, terms: Option<MqttTerms>) {
+    /// Returns true if the plan gives the tenant an MQTT port, or limits for MQTT.
+    #[must_use]
+    pub fn plans_mqtt(&self) -> bool {
+        self.extension(STORED_MQTT).is_some()
+    }
+
+    /// Sets [`Self::mqtt`] and [`Self::plans_mqtt`].
+    pub fn set_mqtt(&mut self, terms: MqttTerms) {
         self.extensions.retain(|extension| extension.kind != STORED_MQTT);
-        let Some(terms) = terms else { return };
         let mut bytes = Vec::new();
         bytes.put_u32_le(terms.session_seconds);
         bytes.put_u32_le(terms.backlog_messages);
@@ -92,27 +87,6 @@ impl Section {
         bytes.put_slice(&[terms.queues_percent, terms.retained_percent, terms.retained_agent_percent]);
         self.extensions.push(Extension { kind: STORED_MQTT, critical: false, bytes });
         self.extensions.sort_by_key(|extension| extension.kind);
-    }
-
-    /// Returns the limits of retained messages.
-    #[must_use]
-    pub fn retained(&self) -> RetainedTerms {
-        match (self.mqtt(), self.extension(RETAINED_LIMITS)) {
-            (Some(terms), _) => terms.retained(),
-            (None, Some(&[percent, agent_percent, ..])) => RetainedTerms { percent, agent_percent },
-            (None, _) => RetainedTerms::default(),
-        }
-    }
-
-    /// Sets [`Self::retained`]. Call this after [`Self::set_mqtt`]. The default limits need no extension, so they leave
-    /// the section's encoding unchanged.
-    pub fn set_retained(&mut self, terms: RetainedTerms) {
-        self.extensions.retain(|extension| extension.kind != RETAINED_LIMITS);
-        if terms != self.retained() {
-            let bytes = vec![terms.percent, terms.agent_percent];
-            self.extensions.push(Extension { kind: RETAINED_LIMITS, critical: false, bytes });
-            self.extensions.sort_by_key(|extension| extension.kind);
-        }
     }
 }
 
@@ -131,11 +105,5 @@ impl fmt::Display for MqttTerms {
         }
         write!(f, "; {queues_percent} % of the quota for queues, and {retained_percent} % for retained messages, ")?;
         write!(f, "of which {} % for one client", self.retained_agent_percent)
-    }
-}
-
-impl fmt::Display for RetainedTerms {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} % of the quota, of which {} % for one client", self.percent, self.agent_percent)
     }
 }

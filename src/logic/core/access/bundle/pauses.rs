@@ -45,7 +45,7 @@ impl Bundle {
         if section.extension(PAUSED_SITES).is_none() {
             return false;
         }
-        let Some(site) = section.store_at(broker).and_then(|store| store.site) else { return false };
+        let Some(site) = section.any_store_at(broker).and_then(|store| store.site) else { return false };
         let Some(end) = section.pause_of(site) else { return false };
         let signer_now = self.head().issued.0.saturating_add_unsigned(held_seconds);
         signer_now < end.0

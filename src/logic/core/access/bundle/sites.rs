@@ -23,13 +23,15 @@ pub struct Site {
     pub terms: StreamTerms,
 }
 
-/// The home of a tenant, or one of its sites.
+/// The home of a tenant, one of its sites, or one of its [session stores](super::SessionStore).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Store<'s> {
-    /// Name of the site; `None` for the home.
+    /// Name of the site or the session store; `None` for the home.
     pub site: Option<&'s SiteName>,
     /// Brokers and quotas.
     pub terms: &'s StreamTerms,
+    /// False for a session store.
+    pub has_streams: bool,
 }
 
 impl<'s> Store<'s> {
@@ -57,10 +59,10 @@ impl Site {
     }
 
     const fn store(&self) -> Store<'_> {
-        Store { site: Some(&self.name), terms: &self.terms }
+        Store { site: Some(&self.name), terms: &self.terms, has_streams: true }
     }
 
-    fn encode(&self, bytes: &mut Vec<u8>) {
+    pub(super) fn encode(&self, bytes: &mut Vec<u8>) {
         let StreamTerms { home, generation, stream_bytes, streams_max, consumers_max } = &self.terms;
         for text in [self.name.to_string(), home.to_string()] {
             // The name of a broker has at most 127 bytes.
@@ -73,7 +75,7 @@ impl Site {
         bytes.extend(consumers_max.to_le_bytes());
     }
 
-    fn decode(bytes: &mut &[u8]) -> Option<Self> {
+    pub(super) fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let name = SiteName::parse(take_text(bytes)?).ok()?;
         let terms = StreamTerms {
             home: NodeId::parse(take_text(bytes)?).ok()?.into(),
@@ -142,7 +144,7 @@ impl Section {
     }
 
     fn home_store(&self) -> Option<Store<'_>> {
-        self.streams.as_ref().map(|terms| Store { site: None, terms })
+        self.streams.as_ref().map(|terms| Store { site: None, terms, has_streams: true })
     }
 
     /// Completes the sites of a decoded section from its extension. A malformed extension is left for the bundle's

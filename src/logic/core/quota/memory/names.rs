@@ -4,11 +4,9 @@
 //! identity can take a further quarter in the tenant's store, so a larger share here would leave nothing for other
 //! clients.
 //!
-//! Routing caches and HTTP bodies count towards this limit in every tenant. Connections, subscriptions, wills and
-//! parked sessions count only in tenants with stored MQTT sessions, which serve fleets of devices.
+//! Connections, subscriptions, wills, parked sessions, routing caches and HTTP bodies count towards this limit.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use hashbrown::HashMap;
 
@@ -66,18 +64,10 @@ impl BytesByOwner {
 }
 
 impl Account {
-    /// Switches the limit per client identity on or off. Earlier reservations do not count against it.
-    pub(crate) fn set_limits_identities(&self, limits_names: bool) {
-        self.limits_identities.store(limits_names, Ordering::Relaxed);
-    }
-
     /// Counts `bytes` that a client is about to reserve. `name` is the hash of its identity. Returns `None` if the
     /// identity would exceed its share.
     pub(crate) fn claim(&self, name: Option<u64>, bytes: usize) -> Option<ClaimOutcome> {
         let Some(name) = name else { return Some(ClaimOutcome::Free) };
-        if !self.limits_identities.load(Ordering::Relaxed) {
-            return Some(ClaimOutcome::Free);
-        }
         if self.claim_for(Owner::Client(name), bytes, 0) { Some(ClaimOutcome::Counted) } else { None }
     }
 
@@ -141,8 +131,6 @@ mod tests {
     fn one_name_leaves_half_to_the_other_clients_of_a_fleet() {
         let pool = Arc::new(Pool::new(MemoryLimits { node_bytes: 1024 * MIB, tenant_bytes: 128 * MIB }));
         let account = Arc::new(Account::new(pool));
-        assert_eq!(take_all(&account, 1).len(), 64);
-        account.set_limits_identities(true);
         let gateway = take_all(&account, 1);
         assert_eq!((gateway.len(), take_all(&account, 2).len()), (32, 16));
         drop(gateway);

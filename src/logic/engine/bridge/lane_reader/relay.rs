@@ -26,6 +26,7 @@ use super::{ActiveSender, BridgeFault, Incoming, Lane, LaneTurn, RemoteBroker, s
 use crate::deliver::answer;
 use crate::deliver::forward::relay_to;
 use crate::deliver::local::{DeliveryStep, members};
+use crate::deliver::queued::ignoring_receivers;
 use crate::deliver::reliable::{self, Arrived};
 use crate::limits::{HOPS_MAX, WORK_PUBLISH};
 use crate::message::sender::{Delivered, Sender};
@@ -348,7 +349,8 @@ impl Lane {
         }
         if message.redelivered || source.delivered.note(self.class, message.seq) {
             loss_report::count_arrival(&source.received, self.class);
-            self.deliver(bytes, groups, message, LocalDelivery::default(), turn);
+            let stored_receivers = ignoring_receivers(&incoming.shared, message);
+            self.deliver(bytes, groups, message, LocalDelivery { stored_receivers, ..LocalDelivery::default() }, turn);
         } else {
             message.tenant.counters().class(self.class).dropped(DropReason::Late, 1);
         }

@@ -15,7 +15,7 @@ use glocal_core::home_broker::HomeBroker;
 use glocal_core::mesh::routes::Routes;
 use glocal_core::name::{ADVISORY_TOKEN, Class, Destination, RawName, SiteName};
 use glocal_core::queue::session::SessionHandle;
-use glocal_core::site::{Addressed, is_bucket_subject};
+use glocal_core::site::{Addressed, COPY_PREFIX, is_bucket_subject};
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
 use glocal_core::time::Time;
@@ -57,7 +57,7 @@ impl HomeCopy {
         name: Addressed<'_>,
         routes: &Routes,
     ) -> Option<Self> {
-        let store = section.store_named(name.store).or_else(|| store_for_refusal(shared, section, name))?;
+        let store = addressed_store(section, name).or_else(|| store_for_refusal(shared, section, name))?;
         let broker = HomeBroker::find(&store.terms.home, &shared.brokers(), routes)?.broker;
         let class = if name.is_publish() { Class::Bulk } else { Class::Ctrl };
         let is_unavailable = broker != shared.own && !routes.is_routed_or_missed(broker);
@@ -69,6 +69,11 @@ impl HomeCopy {
     pub(crate) fn is_for_own_site(&self) -> bool {
         self.store == ReceivingStore::OwnSite && self.group == HomeGroup::Serves
     }
+}
+
+/// Returns the store that a name addresses. A session store takes only replication requests, which no client can send.
+fn addressed_store<'s>(section: &'s Section, name: Addressed<'_>) -> Option<Store<'s>> {
+    if name.starts_with(COPY_PREFIX) { section.any_store_named(name.store) } else { section.store_named(name.store) }
 }
 
 /// Returns the nearest store, which responds that the tenant has no such site. Returns `None` if the client would
@@ -97,7 +102,7 @@ pub(crate) fn enqueue(
 ) -> Result<(), Full> {
     let Message { tenant, destination, .. } = *message;
     let is_own = |name: &Addressed<'_>| {
-        tenant.section().store_named(name.store).is_some_and(|store| store.terms.home.contains(&shared.node))
+        addressed_store(&tenant.section(), *name).is_some_and(|store| store.terms.home.contains(&shared.node))
     };
     let at_home = Addressed::parse(destination.raw().as_str()).filter(is_own).map(|name| name.home_form());
     let Some(name) = at_home.as_ref().and_then(|name| RawName::parse(name.as_bytes()).ok()) else {

@@ -15,8 +15,7 @@ use glocal_core::time::Time;
 use smallvec::SmallVec;
 
 use super::{Progress, Publisher};
-use crate::deliver::local::DeliveryStep;
-use crate::deliver::queued::{is_taken_over_later, takes_from_store};
+use crate::deliver::local::{DeliveryStep, needs_capacity};
 use crate::deliver::{answer, health};
 use crate::limits::{MEMBERS_PER_WORK, TARGET_GROUPS_MAX};
 use crate::message::{Message, TargetGroups};
@@ -47,19 +46,13 @@ pub(super) struct Sessions<'s> {
     publisher: &'s SessionHandle,
     /// MQTT sessions that get the message from the session store.
     stored_receivers: StoredReceivers,
-    /// See [`LocalDelivery::takeovers`].
-    takeovers: Option<u64>,
 }
 
 impl<'s> Sessions<'s> {
     /// Returns the sessions that need capacity in a reliable class. Observers and lossy subscriptions never slow a
     /// publisher.
     pub(super) fn needing_capacity(self) -> impl Iterator<Item = &'s Arc<SessionHandle>> {
-        let plain = self.plain().filter(move |target| {
-            !takes_from_store(self.stored_receivers, &target.session, &target.subs)
-                || is_taken_over_later(self.takeovers, &target.session)
-        });
-        let plain = plain.filter(|target| target.subs.iter().any(|sub| sub.needs_capacity()));
+        let plain = self.plain().filter(move |target| needs_capacity(self.stored_receivers, target));
         let members = self.members().filter(|sub| sub.needs_capacity());
         plain.map(|target| &target.session).chain(members.map(|sub| sub.session()))
     }
@@ -217,8 +210,7 @@ pub(super) fn sessions<'s>(
     local: &LocalDelivery,
 ) -> Sessions<'s> {
     let plain = if message.groups_only { &[] } else { found.sessions.as_slice() };
-    let LocalDelivery { stored_receivers, takeovers, .. } = *local;
-    Sessions { plain, members, publisher: publisher.session, stored_receivers, takeovers }
+    Sessions { plain, members, publisher: publisher.session, stored_receivers: local.stored_receivers }
 }
 
 /// Adds the other brokers that get a copy to the empty list `brokers`, each once.

@@ -12,7 +12,6 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::reliable::incoming::{Deliverer, Position, Verdict};
 use glocal_core::delivery::reliable::outgoing::Step;
 use glocal_core::home::HomeGroup;
-use glocal_core::mqtt::stored::{Interest, StoreState, StoredReceivers};
 use glocal_core::name::QueueGroup;
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
@@ -22,8 +21,8 @@ use smallvec::SmallVec;
 
 use super::closing;
 use crate::deliver::batch::Batch;
-use crate::deliver::local::{DeliveryStep, GroupChoice, Uncollected, members};
-use crate::deliver::queued::{marked_receivers, queue_arrived, takes_from_store};
+use crate::deliver::local::{DeliveryStep, GroupChoice, Uncollected, members, needs_capacity};
+use crate::deliver::queued::ArrivalPlan;
 use crate::deliver::{answer, home, routed};
 use crate::message::Message;
 use crate::shared::Shared;
@@ -231,19 +230,14 @@ fn deliver(
 
     // Capacity is checked once, before the first copy. A delivery that has begun must not stop for it.
     if local.pieces == 0 {
-        let is_queued = found.queued.has(Interest::HERE) && message.tenant.session_store() == StoreState::Open;
-        let takers =
-            marked_receivers(message).max(if is_queued { StoredReceivers::Persistent } else { StoredReceivers::None });
-        let plain = sessions.iter().filter(|target| {
-            !takes_from_store(takers, &target.session, &target.subs) || target.session.accepts_live_copy(now)
-        });
-        let plain = plain.filter(|target| target.subs.iter().any(|sub| sub.needs_capacity()));
+        let arrival = ArrivalPlan::of(shared, message, found);
+        let plain = sessions.iter().filter(|target| needs_capacity(arrival.receivers, target));
         let members_of = members.iter().filter_map(|(_, sub)| Some(sub.filter(|sub| sub.needs_capacity())?.session()));
         if !batch.all_have_capacity(plain.map(|target| &target.session).chain(members_of), message, now) {
             return Err(Uncollected::Full);
         }
-        local.stored_receivers = queue_arrived(shared, message, found, now)?;
-        local.arrived_at = Some(now);
+        arrival.queue(shared, message, now)?;
+        local.stored_receivers = arrival.receivers;
     }
 
     if !local.deliver(sessions.iter().flat_map(DeliveryStep::plain), message, batch, goes_on) {

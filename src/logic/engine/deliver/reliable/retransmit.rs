@@ -485,7 +485,7 @@ impl StoredMessage {
     /// outage drops such copies, and the sessions still get the message.
     fn is_queued_for(&self, shared: &Shared, tenant: &Arc<Tenant>, class: Class, broker: BrokerIndex) -> bool {
         let is_marked = self.message(tenant, class, 0).is_some_and(|message| mark_of(message.headers).is_some());
-        is_marked && shared.brokers().name(broker).is_some_and(|node| tenant.section().store_at(node).is_some())
+        is_marked && shared.brokers().name(broker).is_some_and(|node| tenant.section().any_store_at(node).is_some())
     }
 
     /// Returns true if a client would suffer from the loss of the copy for `broker`, even after its session has closed.

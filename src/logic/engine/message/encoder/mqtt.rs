@@ -4,6 +4,7 @@
 use bytes::{Bytes, BytesMut};
 use glocal_core::deny::Deny;
 use glocal_core::limits::MQTT_CLIENT_ID_BYTES_MAX;
+use glocal_core::mqtt::stored::StoredReceivers;
 use glocal_core::queue::notes::Note;
 use glocal_core::queue::session::SessionHandle;
 use glocal_wire::control::Control;
@@ -12,6 +13,7 @@ use glocal_wire::mqtt::{Qos, names};
 use smallvec::SmallVec;
 
 use super::{Delivery, Encoded, Encoder, Scratch, Template};
+use crate::deliver::queued::marked_receivers;
 use crate::limits::{DELIVERY_SUBS_MAX, SHARED_PAYLOAD_BYTES_MIN};
 use crate::message::record::{Record, RecordTemplate, Retain, SIDS_PER_FILTER, Share, Tag};
 
@@ -112,6 +114,7 @@ fn record<'r>(delivery: &Delivery<'r, 'r>, ids: &'r mut Ids) -> Option<Record<'r
         qos,
         retain,
         share,
+        is_early: marked_receivers(message) == StoredReceivers::All && subs.iter().all(|sub| sub.queue().is_none()),
         ids,
         name,
         reply: message.reply,

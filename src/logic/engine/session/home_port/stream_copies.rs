@@ -111,7 +111,7 @@ impl Port {
     /// Returns `None` if the bundle lacks the store, no route leads to it, or no broker of its cell is active.
     fn find_store(&self, shared: &Shared, site: Option<&SiteName>) -> Option<StoreConnection> {
         let section = self.tenant.section();
-        let home = &section.store_named(SiteName::store_name(site))?.terms.home;
+        let home = &section.any_store_named(SiteName::store_name(site))?.terms.home;
         let own_incarnation = shared.incarnation();
         // This broker serves the tenant, even if the mesh does not know its term yet.
         if home.contains(&shared.node) {

@@ -15,9 +15,6 @@
 //! is the wait for the *home*, the broker that stores the tenant's streams, if its known streams lack the topic. The
 //! other is the wait for other brokers, if this broker has a session store.
 //!
-//! A retained message also waits for the home, but only for a limited time: an unreachable home must not stall a
-//! *site*, a broker with an additional store of the tenant.
-//!
 //! For a publish that is not acknowledged, the completed steps are recorded, so that its retransmission skips them. In
 //! MQTT 3.1.1, a refusal closes the connection only when the stores have responded to the later publishes, because a
 //! clean session would miss these responses. For the same reason, a retransmission waits until the stores have
@@ -35,7 +32,7 @@ use glocal_wire::mqtt::{Code, Qos, Step, Version, encode};
 use super::end::{Refusal, for_publish};
 use super::extension::Extension;
 use super::terms::ConnectOptions;
-use crate::limits::{MQTT_COMMIT_MS_MAX, MQTT_RECEIVE_MAX, MQTT_RETAIN_MS_MAX};
+use crate::limits::{MQTT_COMMIT_MS_MAX, MQTT_RECEIVE_MAX};
 use crate::message::queued::Copies;
 use crate::session::client::Published;
 use crate::shared::repeats::{PUBLISH_BYTES, PublishKey, ServedReceivers};
@@ -235,15 +232,6 @@ impl Answers {
         }
     }
 
-    /// Records that no waiting publish may be acknowledged, and that its retransmission must perform all steps again.
-    pub(super) fn refuse_all(&mut self, refusal: &Refusal) {
-        for pending in &mut self.pending {
-            pending.refuse(refusal.clone());
-            pending.is_overdue = true;
-            pending.done = ServedReceivers::default();
-        }
-    }
-
     /// Returns true if there is no state that a retransmission could need.
     pub(super) fn is_empty(&self) -> bool {
         self.pending.is_empty() && self.unreleased.is_empty() && self.unanswered.is_empty()
@@ -292,24 +280,6 @@ impl Answers {
         self.refuse_storing(number, refusal);
     }
 
-    pub(super) fn await_retaining(&mut self, number: Option<u64>) {
-        if let Some(pending) = number.and_then(|number| self.find(number)) {
-            pending.awaits_retaining = true;
-        }
-    }
-
-    /// Records that the home has responded about a retained message. Returns false if that wait has already expired.
-    pub(super) fn end_retaining(&mut self, number: u64) -> bool {
-        self.find(number).is_some_and(|pending| std::mem::take(&mut pending.awaits_retaining))
-    }
-
-    /// Records that the home has retained a message.
-    pub(super) fn on_retained(&mut self, number: u64) {
-        if let Some(pending) = self.find(number) {
-            pending.done.retained_store = true;
-        }
-    }
-
     pub(super) fn on_delivered(&mut self, number: u64) {
         if let Some(pending) = self.find(number) {
             pending.awaits_brokers = false;
@@ -338,37 +308,28 @@ impl Answers {
 
     fn overdue_at(&self) -> Option<Time> {
         let first = self.pending.front().filter(|first| !first.is_open)?;
-        if first.awaits_retaining {
-            return Some(first.since.plus_millis(MQTT_RETAIN_MS_MAX));
-        }
         if !first.awaits_store() && !self.awaits_close() {
             return None;
         }
         Some(first.since.plus_millis(MQTT_COMMIT_MS_MAX).max(self.extension.until))
     }
 
-    /// Expires the overdue waits of the first publish. Returns true if the wait for storing it as a retained message
-    /// has expired.
-    pub(super) fn expire(&mut self, now: Time, is_home_delayed: impl FnOnce() -> bool) -> bool {
+    /// Expires the overdue waits of the first publish.
+    pub(super) fn expire(&mut self, now: Time, is_home_delayed: impl FnOnce() -> bool) {
         if self.pending.front().and_then(Pending::short_wait_deadline).is_some_and(|time| time <= now) {
             self.expire_short_waits(now);
         }
         let is_due = self.overdue_at().is_some_and(|time| time <= now);
         if !is_due {
-            return false;
+            return;
         }
-        let Some(first) = self.pending.front_mut() else { return false };
-        if first.awaits_retaining {
-            first.awaits_retaining = false;
-            return true;
-        }
+        let Some(first) = self.pending.front_mut() else { return };
         if first.store == Store::Awaited && is_home_delayed() && self.extension.grant(now) {
-            return false;
+            return;
         }
         first.is_overdue = true;
         let text = "the stream has not answered in time, and may or may not have the message".to_owned();
         first.refuse(Refusal { code: Code::Unspecified, text });
-        false
     }
 
     /// Expires the waits that last at most `MQTT_TIMEOUT_MS_MAX`, for all pending publishes.

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use glocal_core::home_broker::HomeBroker;
 use glocal_core::mqtt::stored::{Attachment, Request, StoreState, Subscription};
 use glocal_core::time::Time;
 
@@ -11,8 +10,7 @@ use crate::message::asked::PendingRequest;
 use crate::shared::Shared;
 use crate::shared::caller::Caller;
 
-/// Longest wait of a connection for a response of its session store, in milliseconds. The connection then stops using
-/// the store.
+/// Longest wait of a connection for a response of its session store, in milliseconds. The connection is then closed.
 const MQTT_STORE_ANSWER_MS_MAX: u64 = 15_000;
 /// Maximum number of plain messages that follow a retained one through the store. Their publisher then waits until the
 /// store has processed them all.
@@ -26,9 +24,6 @@ pub(super) struct Attached {
     pub(super) attachment: Attachment,
     /// Time for which the session outlives the attachment.
     pub(super) expiry_seconds: u32,
-    /// True if the session has received live copies. Its requests must not overtake these messages, or it would receive
-    /// them again.
-    pub(super) is_takeover: bool,
     /// True once the store has responded to the opening request.
     pub(super) is_open: bool,
     /// Number of changes of subscriptions that await the store's response.
@@ -59,13 +54,8 @@ pub(super) struct Stored {
     pub(super) attached: Option<Box<Attached>>,
     /// Number of the last period.
     pub(super) attempt: u32,
-    /// Time of the next attempt to attach, after the store has detached a clean session.
-    pub(super) retries_at: Option<Time>,
     /// True if the session is on disk.
     pub(super) is_persistent: bool,
-    /// True if the tenant's plan did not enable stored sessions when the connection began. A stored session of the
-    /// client is then left over from an earlier plan.
-    pub(super) began_without_stored_sessions: bool,
     /// True if the store has the will of the connection.
     pub(super) has_will: bool,
     /// Subscriptions of a resumed session that are not in the routing table yet.
@@ -80,23 +70,11 @@ pub(super) struct Stored {
     /// True if the connection has a will or has published a retained message. Its messages with QoS 0 must then stay in
     /// order with these.
     pub(super) is_ordered: bool,
-    /// At a standby of a cell: the active broker when the connection began.
-    pub(super) active: Option<HomeBroker>,
 }
 
 impl Attached {
     pub(super) const fn new(shared: Arc<Shared>, caller: Caller, attachment: Attachment, expiry_seconds: u32) -> Self {
-        Self {
-            shared,
-            caller,
-            attachment,
-            expiry_seconds,
-            is_takeover: false,
-            is_open: false,
-            changes: 0,
-            releases: 0,
-            deadline: Time(0),
-        }
+        Self { shared, caller, attachment, expiry_seconds, is_open: false, changes: 0, releases: 0, deadline: Time(0) }
     }
 
     /// Sends a request whose response the connection waits for. The caller counts the request afterwards.
@@ -108,14 +86,7 @@ impl Attached {
         if pending.is_some() || self.deadline().is_none() {
             self.restart_timeout(now);
         }
-        self.shared.reliable.home.push_session_control(
-            &self.shared,
-            &self.caller,
-            request,
-            pending,
-            self.is_takeover,
-            now,
-        );
+        self.shared.reliable.home.push_session_control(&self.shared, &self.caller, request, pending, now);
     }
 
     /// Restarts the timeout for the store's next response.
@@ -133,14 +104,7 @@ impl Attached {
 impl Drop for Attached {
     fn drop(&mut self) {
         let close = Request::Close { attachment: self.attachment, expiry_seconds: self.expiry_seconds };
-        self.shared.reliable.home.push_session_control(
-            &self.shared,
-            &self.caller,
-            close,
-            None,
-            self.is_takeover,
-            self.deadline,
-        );
+        self.shared.reliable.home.push_session_control(&self.shared, &self.caller, close, None, self.deadline);
     }
 }
 
@@ -175,10 +139,7 @@ impl ViaStore {
 
 impl Stored {
     pub(super) fn wakes_at(&self) -> Option<Time> {
-        let attached = match self.attached.as_ref() {
-            Some(attached) => attached.deadline(),
-            None => self.retries_at,
-        };
+        let attached = self.attached.as_ref().and_then(|attached| attached.deadline());
         attached.into_iter().chain(self.via_store.ends_at()).min()
     }
 }

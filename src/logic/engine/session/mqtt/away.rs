@@ -51,7 +51,6 @@ impl State {
     fn abandon_publish(&mut self) {
         self.client.abandon();
         self.client.done();
-        self.is_retained = false;
     }
 
     /// Returns true if the session outlives its connection.
@@ -125,8 +124,7 @@ impl State {
         if retries_at.is_none() && self.is_deadline_due(since, now) {
             retries_at = self.store.via_store.ends_at();
         }
-        // The next connection must also wait while the session is handed over to that store.
-        retries_at.or_else(|| self.store.attached.as_ref()?.deadline())
+        retries_at
     }
 
     /// Moves the messages from the lanes to the queue.

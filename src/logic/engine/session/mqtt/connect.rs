@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use glocal_core::deny::{Access, Deny};
 use glocal_core::limits::MQTT_CLIENT_ID_BYTES_MAX;
-use glocal_core::mqtt::stored::StoreState;
 use glocal_core::name::Class;
 use glocal_core::queue::session::Dialect;
 use glocal_core::tenant::Tenant;
@@ -44,18 +43,21 @@ impl MqttSession {
         Limits { version: None, is_v31: false, payload_bytes_max: self.identity.shared.max_payload_bytes }
     }
 
-    /// Validates a `CONNECT`, and opens or resumes its session. Returns false while another connection has the session.
+    /// Validates a `CONNECT`, and opens or resumes its session. Returns false while another connection has the session,
+    /// or while the session store is not available yet.
     fn on_connect(&mut self, connect: &Connect<'_>, now: Time, effects: &mut Effects) -> Result<bool, MqttEnd> {
         let tenant = self.identity.tenant();
-        let stored_seconds_max = match tenant.as_ref() {
-            Some(tenant) if tenant.session_store() != StoreState::Off => {
-                tenant.section().mqtt().map(|terms| terms.session_seconds)
-            }
-            _ => None,
-        };
-        self.options = ConnectOptions::of(connect, stored_seconds_max);
+        let expiry_seconds_max = tenant.as_ref().map_or(0, |tenant| tenant.section().mqtt().session_seconds);
+        self.options = ConnectOptions::of(connect, expiry_seconds_max);
         let tenant = tenant.ok_or_else(|| self.refusal(Deny::UnknownTenant))?;
-        self.check_admission(connect, &tenant)?;
+        check(connect)?;
+        if connect.is_proxied() {
+            check_proxied(&self.identity)?;
+        }
+        if !self.admit(&tenant, now)? {
+            effects.wait(Some(now.plus_millis(MQTT_TAKEOVER_POLL_MS)));
+            return Ok(false);
+        }
         let retains = tenant.section().streams.is_some();
         if connect.version == Version::V5 && !retains && connect.will.is_some_and(|will| will.retain) {
             return Err(MqttEnd::refused(Code::RetainNotSupported, super::publish::NO_RETAINING));
@@ -77,7 +79,7 @@ impl MqttSession {
         let takeover =
             if assigned.is_none() && state.prepare_takeover(effects) { Takeover::Unasked } else { Takeover::Done };
         let properties = self.connack_properties(connect, assigned.as_deref(), retains);
-        let begun = state.begin_connection(self.random, will.is_some(), now);
+        state.begin_connection(self.random, will.is_some(), now);
         let opens_clean = Some(connect.is_clean);
         state.phase = Phase::Greeting(Box::new(Greeting { is_present, properties, will, takeover, opens_clean }));
         state.is_discarded = subscribed.is_err();
@@ -85,39 +87,9 @@ impl MqttSession {
         self.handle = Some(Arc::clone(state.handle()));
         self.state = Some(state);
 
-        // Errors are returned only now, so that the session ends in the ordinary way.
+        // The error is returned only now, so that the session ends in the ordinary way.
         subscribed.map_err(|reason| self.refusal(reason))?;
-        begun.map(|()| true)
-    }
-
-    /// Refuses a `CONNECT` that this broker cannot serve, whatever its will and its session are.
-    fn check_admission(&self, connect: &Connect<'_>, tenant: &Tenant) -> Result<(), MqttEnd> {
-        check(connect)?;
-        if connect.is_proxied() {
-            check_proxied(&self.identity)?;
-        }
-        if self.lacks_path_to_streams(tenant) {
-            let text =
-                "no edge leads from this broker to the tenant's streams: connect to a broker of the device's region";
-            return Err(MqttEnd::refused(Code::ServerUnavailable, text));
-        }
-        Ok(())
-    }
-
-    /// Returns true for a device of another region, at a broker that has no path to the tenant's streams even with all
-    /// edges up. All the device's publishes would be acknowledged without being stored.
-    fn lacks_path_to_streams(&self, tenant: &Tenant) -> bool {
-        let shared = &self.identity.shared;
-        let section = tenant.section();
-        let is_foreign = self.identity.principal.region().is_some_and(|region| region != shared.node.region());
-        if !is_foreign || section.store_at(&shared.node).is_some() {
-            return false;
-        }
-        let Some(terms) = section.streams.as_ref() else { return false };
-        let table = tenant.table();
-        let routes = table.routes();
-        let home = glocal_core::home_broker::HomeBroker::find(&terms.home, &shared.brokers(), routes);
-        home.is_some_and(|home| routes.hop(home.broker).is_none() && routes.outages().edge(home.broker).is_none())
+        Ok(true)
     }
 
     fn refusal(&self, reason: Deny) -> MqttEnd {

@@ -1,9 +1,7 @@
 //! Handles the events (*notes*) that other tasks send to an MQTT session: results of publishes, refusals, and session
 //! takeovers. It then writes the acknowledgements that are due.
 
-use bytes::Bytes;
 use glocal_core::deny::{Access, Deny};
-use glocal_core::jetstream::ErrorKind;
 use glocal_core::mqtt::stored::Enqueued;
 use glocal_core::queue::notes::Note;
 use glocal_core::time::Time;
@@ -24,9 +22,7 @@ impl State {
         self.take_notes(now, effects);
         self.tend_store(now, effects);
         let is_home_delayed = || transit::is_home_delayed(&self.identity.shared, self.client.tenant(), now);
-        if self.answers.expire(now, is_home_delayed) {
-            self.count_not_retained(1);
-        }
+        self.answers.expire(now, is_home_delayed);
         self.follow_disconnect();
         self.write_answers(effects)
     }
@@ -62,15 +58,10 @@ impl State {
                     self.answers.miss_stream(number, Refusal { code: Code::Unspecified, text });
                 }
                 Note::Refused { sid, is_limit } => self.on_refused(sid, is_limit, effects),
-                Note::Answer { key, payload } => self.on_store_response(&key, &payload, now, effects),
+                Note::Answer { key, payload } => self.on_store_response(&key, &payload, effects),
                 Note::Queued { key, queued } => {
                     if let Some(request) = PendingRequest::parse(&key) {
                         self.on_queued(request, Ok(queued));
-                    }
-                }
-                Note::Discarded { key, bytes } => {
-                    if let Some(PendingRequest::Page(number)) = PendingRequest::parse(&key) {
-                        self.reading.on_discarded(number, bytes, now);
                     }
                 }
                 Note::Store(attempt, event) => self.on_store_event(attempt, event, now, effects),
@@ -81,11 +72,9 @@ impl State {
     }
 
     /// Passes a store's response to the handler of its request. `key` is the rest of the reply subject.
-    fn on_store_response(&mut self, key: &str, payload: &Bytes, now: Time, effects: &mut Effects) {
+    fn on_store_response(&mut self, key: &str, payload: &[u8], effects: &mut Effects) {
         match PendingRequest::parse(key) {
             Some(PendingRequest::Commit(number)) => self.on_commit(number, payload),
-            Some(PendingRequest::Retain(number)) => self.on_retained(number, payload),
-            Some(PendingRequest::Page(number)) => self.on_page(number, payload, now),
             Some(request @ (PendingRequest::Queued(_) | PendingRequest::Ordered(_))) => {
                 let outcome = match Verdict::refusal_of_sessions(payload) {
                     Some(refusal) => Err(refusal),
@@ -95,7 +84,7 @@ impl State {
             }
             Some(PendingRequest::Open(attempt)) => {
                 if let Some(refusal) = Verdict::refusal_of_sessions(payload) {
-                    self.on_open_refused(attempt, &refusal, now, effects);
+                    self.on_open_refused(attempt, &refusal, effects);
                 }
             }
             Some(PendingRequest::Ticket(_)) | None => {}
@@ -119,7 +108,7 @@ impl State {
         match Verdict::read(payload) {
             Verdict::Committed => self.answers.on_stored(number, true),
             Verdict::NoStream => self.answers.on_stored(number, false),
-            Verdict::Refused(_, refusal) => self.answers.refuse_storing(number, refusal),
+            Verdict::Refused(refusal) => self.answers.refuse_storing(number, refusal),
         }
     }
 
@@ -137,34 +126,18 @@ impl State {
             }
             Err(refusal) => {
                 // A publish with the number 0 has no acknowledgement, so only the counter shows its failure.
-                self.count_not_retained(usize::from(number == 0));
+                if number == 0 {
+                    self.count_not_retained();
+                }
                 self.answers.refuse_queuing(number, refusal);
             }
         }
     }
 
-    fn on_retained(&mut self, number: u64, payload: &[u8]) {
-        // An expired wait has already been counted. A publish with the number 0 never waits.
-        let must_count = self.answers.end_retaining(number) || number == 0;
-        match Verdict::read(payload) {
-            Verdict::Committed => return self.answers.on_retained(number),
-            // An unavailable home is treated like an unreachable one.
-            Verdict::NoStream | Verdict::Refused(Some(ErrorKind::Unavailable | ErrorKind::NotEnabled), _) => {}
-            Verdict::Refused(_, refusal) => self.refuse_retaining(number, refusal),
-        }
-        self.count_not_retained(usize::from(must_count));
-    }
-
     /// Refuses a publish whose message is published, but not retained. In MQTT 3.1.1, this closes the connection. The
     /// retransmission then only retains the message, so subscribers and streams do not get it again.
-    pub(super) fn refuse_retaining(&mut self, number: u64, Refusal { code, text }: Refusal) {
+    fn refuse_retaining(&mut self, number: u64, Refusal { code, text }: Refusal) {
         let text = format!("the message is published, but not retained: {text}");
         self.answers.refuse_retaining(number, Refusal { code, text });
-    }
-
-    fn on_page(&mut self, number: u64, payload: &Bytes, now: Time) {
-        if !self.reading.on_answer(number, payload, now) {
-            self.count_not_retained(1);
-        }
     }
 }

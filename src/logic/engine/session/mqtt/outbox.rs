@@ -59,18 +59,8 @@ pub(super) struct Entry {
     /// True if the packet id is derived from the sequence, and the store keeps the entry until the client has
     /// acknowledged it.
     pub(super) has_packet_id: bool,
-    pub(super) kind: EntryKind,
-}
-
-/// Origin of an entry of the session store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum EntryKind {
-    /// A message that a client has published.
-    Message,
-    /// A retained value that the store has read for a new subscription.
-    InitialValue,
-    /// Any other value from a store's table, such as the home's for a site.
-    Value,
+    /// True if the message has changed the retained value of its topic.
+    pub(super) is_retained: bool,
 }
 
 /// State that the session store keeps for a delivery.
@@ -153,9 +143,6 @@ pub(super) struct Outbox {
     last_id: u16,
     /// Number of the lowest packet ids that belong to the session store.
     stored_ids: u16,
-    /// True while deliveries from before the session was stored are unacknowledged. The store's entries could collide
-    /// with their packet ids.
-    is_draining: bool,
     /// Acknowledgements that have not been reported to the session store yet.
     acknowledgements: Vec<Acknowledgement>,
     /// Buffer for the topic of the current packet.
@@ -172,7 +159,6 @@ impl Outbox {
     pub(super) fn has_capacity(&self, terms: &ConnectOptions) -> bool {
         let Some(oldest) = self.unanswered.front() else { return true };
         self.unsent == 0
-            && !self.is_draining
             && self.unanswered.len() < terms.unanswered_max
             && self.unanswered_bytes < self.capacity_bytes.unwrap_or(usize::MAX).min(MQTT_UNANSWERED_BYTES_MAX)
             && oldest.id != self.next_id()
@@ -298,7 +284,6 @@ impl Outbox {
         if self.stored_ids == 0 && self.unanswered.is_empty() {
             self.last_id = STORED_PACKET_IDS + packet_id(random.into()) - 1;
         }
-        self.is_draining |= self.stored_ids == 0 && !self.unanswered.is_empty();
         self.stored_ids = STORED_PACKET_IDS;
     }
 
@@ -311,7 +296,6 @@ impl Outbox {
         self.acknowledgements = Vec::new();
         self.unanswered.retain(|delivery| delivery.stored == StoredDelivery::Nothing);
         self.unsent = self.unsent.min(self.unanswered.len());
-        self.is_draining &= !self.unanswered.is_empty();
         // Entries with a packet id leave the backlog. The others stay, without their link to the store.
         self.backlog.retain(|held| held.arrival.entry.is_none_or(|entry| !entry.has_packet_id));
         for held in &mut self.backlog {
@@ -359,7 +343,6 @@ impl Outbox {
         }
         if self.unanswered.is_empty() {
             self.unanswered.shrink_to(KEEP_ENTRIES);
-            self.is_draining = false;
         }
     }
 

@@ -1,4 +1,4 @@
-//! Sending side of an MQTT session: turns queued and retained messages into packets.
+//! Sending side of an MQTT session: turns queued messages into packets.
 //!
 //! Messages of `ctrl` and `bulk` stay in their lanes while the client's Receive Maximum is used up. So they apply
 //! backpressure to their publishers, as for any slow subscriber. Messages of the other classes overtake them.
@@ -7,25 +7,21 @@ use std::task::{Context, Poll};
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::deny::Deny;
-use glocal_core::mqtt::message::Message;
-use glocal_core::mqtt::{PAGE_REQUEST, RESPONSE_HEADER, Retained};
+use glocal_core::mqtt::message::mark_of;
 use glocal_core::name::{Class, RawName};
 use glocal_core::queue::inbox::Lanes as _;
 use glocal_core::queue::sched::{Drops, QueuedFrame, SessionLanes};
 use glocal_core::time::Time;
 use glocal_core::usage::Volume;
+use glocal_wire::mqtt::Qos;
 use glocal_wire::mqtt::headers::Facts;
-use glocal_wire::mqtt::{Qos, names};
-use glocal_wire::nats::header_value;
 
 use super::end::MqttEnd;
-use super::outbox::{Arrival, EntryKind};
+use super::outbox::Arrival;
+use super::overtaken::Fate;
 use super::site_states::{self, Notification, is_site_state};
 use super::state::{Phase, State};
-use super::store::{arrival_of, published_at, record_of};
-use crate::deliver::transit;
-use crate::limits::{WORK_DECISION, WORK_KEPT, WORK_OPERATION, WORK_SESSION_COPY};
-use crate::message::asked::PendingRequest;
+use crate::limits::{WORK_DECISION, WORK_OPERATION, WORK_SESSION_COPY};
 use crate::message::record::{Record, Retain};
 use crate::session::client::{Effects, Identity};
 
@@ -59,7 +55,6 @@ impl State {
                 Phase::Away { retries_at, .. } => retries_at == Some(Time::IMMEDIATELY) || !lanes.is_empty(),
                 Phase::Connected => {
                     (self.next_lane_check.is_none() && !lanes.is_empty())
-                        || (self.deferred.is_none() && self.reading.is_due())
                         || !self.store.unrestored.is_empty()
                         || self.is_widening_due()
                         || (has_capacity && self.has_output(lanes))
@@ -72,7 +67,7 @@ impl State {
     fn has_output(&self, lanes: &SessionLanes) -> bool {
         let has_capacity = self.outbox.has_capacity(&self.options);
         self.outbox.may_resend(&self.options)
-            || (has_capacity && (self.outbox.has_backlog() || self.reading.has_page() || self.has_site_states()))
+            || (has_capacity && (self.outbox.has_backlog() || self.has_site_states()))
             || next_lane(lanes, has_capacity).is_some()
     }
 
@@ -83,22 +78,11 @@ impl State {
 
     pub(super) fn wakes_at(&self) -> Option<Time> {
         let phase_deadlines = match self.phase {
-            Phase::Greeting(_) => [None; 4],
-            Phase::Connected => [
-                self.next_lane_check,
-                self.reading.wakes_at(),
-                self.recent.as_ref().and_then(|recent| recent.wakes_at()),
-                self.site_states.as_ref().map(|states| states.next_poll()),
-            ],
-            Phase::Away { since, retries_at } => {
-                [retries_at.or_else(|| Some(self.next_deadline(since))), None, None, None]
-            }
+            Phase::Greeting(_) => [None; 2],
+            Phase::Connected => [self.next_lane_check, self.site_states.as_ref().map(|states| states.next_poll())],
+            Phase::Away { since, retries_at } => [retries_at.or_else(|| Some(self.next_deadline(since))), None],
         };
-        let other_deadlines = [
-            self.answers.wakes_at(),
-            self.store.wakes_at(),
-            self.overlap.as_ref().and_then(|overlap| overlap.wakes_at()),
-        ];
+        let other_deadlines = [self.answers.wakes_at(), self.store.wakes_at()];
         phase_deadlines.into_iter().chain(other_deadlines).flatten().min()
     }
 
@@ -110,9 +94,7 @@ impl State {
         }
         self.widen_subscriptions(now, effects);
 
-        let memory_bytes_max = self.client.tenant().memory().holder_capacity();
-        self.outbox.set_capacity(memory_bytes_max);
-        self.reading.set_capacity(memory_bytes_max);
+        self.outbox.set_capacity(self.client.tenant().memory().holder_capacity());
         let mut turn = TurnOutput {
             end: effects.replies.len() + output_bytes_max,
             effects,
@@ -126,16 +108,12 @@ impl State {
         self.send_site_states(&mut turn);
         self.send_held(&mut turn);
         let has_queued_frames = self.send_lanes(&mut turn);
-        while self.send_page(&mut turn) {}
-        self.send_offered(has_queued_frames, &mut turn);
 
         for (class, written) in Class::ALL.into_iter().zip(turn.written).filter(|(_, written)| *written > 0) {
             self.client.tenant().counters().class(class).written.add(written);
         }
         self.client.tenant().usage().deliver(turn.delivered);
 
-        self.request_pages(now, effects);
-        self.recent.take_if(|recent| recent.poll_ended(now) && self.reading.is_idle());
         self.report_to_store(now);
         self.charge_memory();
         self.check_slow_client(has_queued_frames, now)
@@ -180,6 +158,7 @@ impl State {
             qos: granted.min(Qos::One),
             retain: if is_retained { Retain::Always } else { Retain::Never },
             share: None,
+            is_early: false,
             ids: &ids,
             name,
             reply: &[],
@@ -300,8 +279,7 @@ impl State {
 
     #[inline]
     fn send_live(&mut self, record: &Record<'_>, arrival: Arrival, turn: &mut TurnOutput<'_>) {
-        let is_second_copy = self.overlap.as_mut().is_some_and(|overlap| overlap.check_duplicate(record, arrival));
-        if is_second_copy || self.withholds_forgery(record.name) || !self.note_value(record, arrival) {
+        if self.withholds_forgery(record.name) || self.skips_second_copy(record, arrival) {
             if let Some(entry) = arrival.entry {
                 self.outbox.give_up(entry, record.qos);
             }
@@ -310,44 +288,21 @@ impl State {
         self.send(record, arrival, turn);
     }
 
-    /// Records a retained message while a subscription is new. Returns false for a value that is older than one that
-    /// the client has already received.
+    /// Returns true if the client has had a message, or will get it, as its [other copy](super::overtaken).
     #[inline]
-    fn note_value(&mut self, record: &Record<'_>, arrival: Arrival) -> bool {
-        let Some(recent) = &mut self.recent else { return true };
-        match arrival.entry.map_or(EntryKind::Message, |entry| entry.kind) {
-            EntryKind::InitialValue if recent.is_superseded(record.name) => return false,
-            EntryKind::InitialValue => recent.note_initial(record.name, published_at(arrival)),
-            EntryKind::Value => recent.note_stored(record.name, published_at(arrival), arrival.at),
-            EntryKind::Message if Facts::read(record.headers).retain => recent.note_live(record.name, arrival.at),
-            EntryKind::Message => {}
-        }
-        true
-    }
-
-    /// Sends the values that the session store has offered, and whose live copies have not arrived. `has_queued_frames`
-    /// is true if the lanes still have messages, which may be these live copies.
-    fn send_offered(&mut self, has_queued_frames: bool, turn: &mut TurnOutput<'_>) {
-        let Some(mut recent) = self.recent.take() else { return };
-        while !has_queued_frames
-            && turn.has_capacity()
-            && self.outbox.has_capacity(&self.options)
-            && !self.outbox.has_backlog()
-            && let Some(value) = recent.pop_due(turn.now)
-            && let Some(message) = Message::decode(&value.message)
-        {
-            turn.effects.batch.work.add(WORK_SESSION_COPY);
-            let name = message.name.as_bytes();
-            let is_hidden = names::is_reserved(name) || is_site_state(name);
-            let arrival = arrival_of(&value, turn.now);
-            if !is_hidden && recent.lacks(name, published_at(arrival)) && may_read(&self.identity, name) {
-                recent.note_stored(name, Time(0), turn.now);
-                self.client.tenant().counters().class(arrival.class).delivered.add(1);
-                self.send(&record_of(&value, &message, None), arrival, turn);
+    fn skips_second_copy(&mut self, record: &Record<'_>, arrival: Arrival) -> bool {
+        if let Some(entry) = arrival.entry {
+            let fate = self.overtaken.check_queued(record.name, entry.id, entry.is_retained);
+            if fate == Fate::Late {
+                self.count_lost(arrival.class, DropReason::Late, 1);
             }
+            return fate != Fate::Deliver;
         }
-        recent.postpone(turn.now);
-        self.recent = Some(recent);
+        if !record.is_early || self.store.attached.is_none() {
+            return false;
+        }
+        let Some(mark) = mark_of(record.headers) else { return false };
+        !self.overtaken.admit_live(record.name, mark.id, Facts::read(record.headers).retain)
     }
 
     #[inline]
@@ -360,79 +315,6 @@ impl State {
                 turn.delivered.add(Volume::of(record.payload));
             }
             Err(reason) => self.count_lost(arrival.class, reason, 1),
-        }
-    }
-
-    /// Sends the retained messages of one page. Returns true if the next page may follow.
-    fn send_page(&mut self, turn: &mut TurnOutput<'_>) -> bool {
-        let Some((page, tag, at)) = self.reading.page(&self.subscriptions) else { return false };
-        let id = tag.id.to_be_bytes();
-        let mut rest = &page[..];
-        while !rest.is_empty()
-            && turn.has_capacity()
-            && self.outbox.has_capacity(&self.options)
-            && !self.outbox.has_backlog()
-        {
-            turn.effects.batch.work.add(WORK_SESSION_COPY);
-            let Some(Retained { name, headers, payload, age_seconds }) = Retained::take(&mut rest) else {
-                rest = &[];
-                break;
-            };
-            // The home has checked the reader, too, but it may have an older bundle.
-            let is_hidden = names::is_reserved(name.as_bytes()) || !tag.takes(name.as_bytes());
-            let is_superseded = self.recent.as_ref().is_some_and(|recent| self.reading.is_superseded(name, recent));
-            if is_hidden || is_superseded || !may_read(&self.identity, name.as_bytes()) {
-                continue;
-            }
-            if self.withholds_forgery(name.as_bytes()) {
-                continue;
-            }
-            let record = Record {
-                qos: tag.options.qos.min(Facts::read(headers).qos.unwrap_or(Qos::One)),
-                retain: Retain::Always,
-                share: None,
-                ids: if tag.id == 0 { &[] } else { &id },
-                name: name.as_bytes(),
-                reply: header_value(headers, RESPONSE_HEADER.as_bytes()).unwrap_or_default(),
-                headers,
-                payload,
-            };
-            self.client.tenant().counters().class(Class::Bulk).delivered.add(1);
-            let age_ms = u64::from(age_seconds) * 1000;
-            self.send(&record, Arrival { class: Class::Bulk, at, age_ms, entry: None }, turn);
-        }
-        self.reading.set_page(page.slice_ref(rest), turn.now);
-        rest.is_empty()
-    }
-
-    /// Requests the next retained messages from the home. It waits while a `SUBACK` is deferred, because that
-    /// subscription may still be refused.
-    fn request_pages(&mut self, now: Time, effects: &mut Effects) {
-        let is_home_delayed = || transit::is_home_delayed(&self.identity.shared, self.client.tenant(), now);
-        let timed_out = self.reading.expire(now, is_home_delayed);
-        if timed_out > 0 {
-            self.count_not_retained(timed_out);
-        }
-        while self.deferred.is_none()
-            && !effects.batch.work.is_spent()
-            && let Some((number, request)) = self.reading.request(&self.subscriptions, now)
-        {
-            effects.batch.work.add(WORK_KEPT);
-            let device = self.client.device(&self.identity);
-            match device.request_home(
-                PAGE_REQUEST,
-                &PendingRequest::Page(number).reply_subject(),
-                &request,
-                now,
-                &mut effects.batch,
-            ) {
-                Ok(true) => {}
-                Ok(false) => {
-                    let is_first_read = self.reading.give_up(number);
-                    self.count_not_retained(is_first_read.into());
-                }
-                Err(_) => self.reading.pause(number, now),
-            }
         }
     }
 

@@ -5,30 +5,27 @@ use std::sync::Arc;
 use glocal_core::access::identity::Credential;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::hash::fnv1a;
-use glocal_core::limits::{HEADERS_BYTES_MAX, RAW_BYTES_MAX};
-use glocal_core::mqtt::message::{self as queued, Provenance, Writer};
+use glocal_core::limits::RAW_BYTES_MAX;
+use glocal_core::mqtt::message::{self as queued, Writer};
 use glocal_core::mqtt::stored::{self, StoreState, StoredReceivers};
-use glocal_core::mqtt::{RESPONSE_HEADER, RETAIN_REQUEST, Retained};
 use glocal_core::sender;
 use glocal_core::time::Time;
-use glocal_wire::mqtt::headers::Facts;
 use glocal_wire::mqtt::names::{is_reserved, name_into};
-use glocal_wire::mqtt::{Code, MqttError, Publish, Qos, Version, headers, id};
+use glocal_wire::mqtt::{Code, MqttError, Publish, Qos, Version, id};
 
 use super::end::{MqttEnd, Refusal, code_of};
 use super::message::{Extras, Message, Untranslated, Will, translate};
 use super::state::State;
 use crate::deliver::queued::MqttFacts;
-use crate::limits::{MQTT_RECEIVE_MAX, MQTT_TOPIC_ALIASES_MAX, WORK_DECISION, WORK_KEPT};
-use crate::message::asked::PendingRequest;
-use crate::message::{Body, Full};
+use crate::limits::{MQTT_RECEIVE_MAX, MQTT_TOPIC_ALIASES_MAX};
+use crate::message::Body;
 use crate::session::client::{Effects, Outgoing, Published, Unpublished};
 
 /// Number of initial messages of a connection that are never dropped on a slow link between stores.
 const MQTT_GREETINGS_MAX: u8 = 16;
 
 /// Error text for an MQTT 5 client that sets the retain flag although `CONNACK` reported it as unsupported.
-pub(super) const NO_RETAINING: &str = "retained messages need a home for the tenant's streams, of a release with MQTT";
+pub(super) const NO_RETAINING: &str = "retained messages need a home for the tenant's streams";
 
 /// Result of an attempt to publish.
 #[derive(Debug)]
@@ -187,6 +184,12 @@ impl State {
         now: Time,
         effects: &mut Effects,
     ) -> Attempt {
+        if !message.is_will
+            && let Some(reason) = self.lacks_store()
+        {
+            self.client.tenant().counters().deny(Access::Write, Deny::Unreachable);
+            return Attempt::Refused(Refusal { code: Code::Unspecified, text: reason.to_owned() });
+        }
         let mut done = self.answers.done(number);
         let state = self.client.tenant().session_store();
         let key = if state == StoreState::Off { None } else { Some(self.key()) };
@@ -199,22 +202,10 @@ impl State {
             done.session_store = false;
         }
         let outgoing = Outgoing { done, mqtt: mqtt.as_ref(), ..message.outgoing(number) };
-        // The message goes to the home first, so a subscription that misses the live message finds the retained one.
-        if message.retain && !is_stored_retained && !self.is_retained && !done.is_retained() {
-            if let Err(unpublished) = self.client.pay(&outgoing, now) {
-                return self.unpublished(unpublished, message.name, now, effects);
-            }
-            effects.batch.work.add(WORK_DECISION + WORK_KEPT);
-            if self.identity.check_publish(&outgoing).is_ok() && self.retain(message, number, now, effects).is_err() {
-                return Attempt::Waits(None);
-            }
-            self.is_retained = true;
-        }
         let attempt = match self.client.offer(&self.identity, &outgoing, now, effects) {
             Ok(published) => Attempt::Published(published),
             Err(unpublished) => self.unpublished(unpublished, message.name, now, effects),
         };
-        self.is_retained &= matches!(attempt, Attempt::Waits(_) | Attempt::Later);
         if let Attempt::Published(published) = &attempt {
             self.update_after_publish(message, published, number, is_stored_retained, now);
         }
@@ -233,11 +224,8 @@ impl State {
     ) {
         self.store.published = self.store.published.saturating_add(1);
         self.store.is_ordered |= message.retain;
-        // With No Local, the client gets no live copy of its own value.
-        if message.retain
-            && let Some(recent) = &mut self.recent
-        {
-            recent.note_live(message.name, now);
+        if message.retain && !is_stored_retained {
+            self.count_not_retained();
         }
         if published.is_unwanted && number.is_some() {
             self.note_unreceived(message, now);
@@ -272,9 +260,7 @@ impl State {
     ) -> MqttFacts<'k> {
         // While the store is opening, the publish waits.
         let is_working = state != StoreState::Degraded;
-        // The store keeps a will until it works again.
-        let is_taken = is_working || message.is_will;
-        let is_retained = message.retain && is_taken && !is_reserved(message.name);
+        let is_retained = message.retain && !is_reserved(message.name);
         let writer = if is_retained { Some(self.writer(now)) } else { None };
         let is_for_all = is_working && (writer.is_some() || self.store.via_store.ends_at().is_some());
         let has_id = message.qos == Qos::Two && self.store.is_persistent;
@@ -317,55 +303,6 @@ impl State {
             payload,
         };
         stored::Will { message: message.encode().into(), delay_seconds: will.delay_seconds }
-    }
-
-    /// Sends the home a request to retain a message. If no home is reachable, the message is counted as not retained.
-    pub(super) fn retain(
-        &mut self,
-        message: &Message<'_>,
-        number: Option<u64>,
-        now: Time,
-        effects: &mut Effects,
-    ) -> Result<(), Full> {
-        let Extras { reply, headers } = message.extras;
-        let mut block = headers.clone();
-        headers::add_qos(&mut block, message.qos);
-        if let Some(seconds) = Facts::read(headers).expiry {
-            headers::add(&mut block, b"Nats-TTL", seconds.max(1).to_string().as_bytes());
-        }
-        if !reply.is_empty() {
-            headers::add(&mut block, RESPONSE_HEADER.as_bytes(), reply);
-        }
-        let name = std::str::from_utf8(message.name).unwrap_or_default();
-        let retained = Retained { name, headers: &block, payload: message.payload, age_seconds: 0 };
-        if retained.page_bytes() > self.identity.shared.max_payload_bytes as usize || block.len() > HEADERS_BYTES_MAX {
-            self.count_not_retained(1);
-            let text = "the message is too large with its topic and properties".to_owned();
-            self.refuse_retaining(number.unwrap_or(0), Refusal { code: Code::QuotaExceeded, text });
-            return Ok(());
-        }
-
-        let mut request = Vec::with_capacity(retained.page_bytes() + Provenance::BYTES);
-        retained.encode_into(&mut request);
-        let shared = &self.identity.shared;
-        // The provenance is optional, so a message that fits only without it is still retained.
-        if request.len() + Provenance::BYTES <= shared.max_payload_bytes as usize {
-            let provenance = Provenance {
-                writer: self.writer(now),
-                incarnation: shared.incarnation(),
-                sent_ms: now.as_millis(),
-                is_will: message.is_will,
-            };
-            provenance.encode_into(&mut request);
-        }
-        let reply = PendingRequest::Retain(number.unwrap_or(0)).reply_subject();
-        let device = self.client.device(&self.identity);
-        if self.retains() && device.request_home(RETAIN_REQUEST, &reply, &request, now, &mut effects.batch)? {
-            self.answers.await_retaining(number);
-        } else {
-            self.count_not_retained(1);
-        }
-        Ok(())
     }
 
     fn unpublished(&self, unpublished: Unpublished<'_>, name: &[u8], now: Time, effects: &mut Effects) -> Attempt {

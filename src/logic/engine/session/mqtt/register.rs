@@ -14,9 +14,6 @@ use super::widen::is_covered;
 use crate::limits::{MQTT_NARROWED_MAX, MQTT_NARROWED_PACKET_MAX, WORK_SUBSCRIPTION};
 use crate::session::client::Effects;
 
-/// Retain Handling of a client that wants no retained messages when it subscribes.
-const RETAIN_HANDLING_NEVER: u8 = 2;
-
 impl State {
     /// Acknowledges a `SUBSCRIBE` or `UNSUBSCRIBE` whose commands have taken effect. Returns false while the store's
     /// response is pending.
@@ -35,50 +32,24 @@ impl State {
     /// Sends the subscription changes of the current packet to the store.
     fn register_deferred(&mut self, now: Time) {
         let has_store = matches!(self.store.state, StoreState::Open | StoreState::Opening);
-        let is_first =
-            self.store.attached.is_none() && self.store.retries_at.is_none() && !self.options.is_persistent();
-        if has_store && is_first && !self.subscriptions.is_empty() {
+        let added = self.deferred.as_ref().map_or(0, |answer| answer.added.len());
+        // A session that has subscribed without the store cannot join it later.
+        let is_first = self.store.attached.is_none() && (1..=added).contains(&self.subscriptions.len());
+        if has_store && is_first && !self.options.is_persistent() {
             self.attach(true, now);
-        } else if is_first && self.store.state == StoreState::Degraded {
-            // When the store recovers, it retains its pending wills without publishing a live copy. A session that
-            // attaches only then must fetch its retained messages again.
-            self.store.retries_at = Some(now);
         }
         let (Some(answer), Some(attached)) = (&self.deferred, &self.store.attached) else { return };
         let request = if answer.is_subscribe {
             let added = answer.added.iter().filter(|(sid, (_, text))| self.subscriptions.get(text) == Some(sid));
             let stored = |(sid, (_, text)): (&u32, &(usize, Box<str>))| {
                 let subscription = self.stored_subscription(text, *sid)?;
-                Some(NewSubscription { subscription, needs_retained: has_store && answer.jobs.contains_key(sid) })
+                Some(NewSubscription { subscription, needs_retained: answer.need_retained.contains(sid) })
             };
             Request::Subscribe(attached.attachment, added.filter_map(stored).collect())
         } else {
             Request::Unsubscribe { attachment: attached.attachment, texts: answer.removed.clone() }
         };
-        if let Some(answer) = &mut self.deferred {
-            answer.has_values = has_store;
-        }
         self.change_stored(request, now);
-    }
-
-    /// Registers all subscriptions, except those of the current packet, with a store to which the session has just
-    /// attached.
-    pub(super) fn register_subscriptions(&mut self, needs_values: bool, now: Time) {
-        let Some(attachment) = self.store.attached.as_ref().map(|attached| attached.attachment) else { return };
-        let is_current = |sid| self.deferred.as_ref().is_some_and(|answer| answer.added.contains_key(sid));
-        let subscriptions: Vec<_> = self
-            .subscriptions
-            .iter()
-            .filter(|(_, sid)| !is_current(*sid))
-            .filter_map(|(text, sid)| self.stored_subscription(text, *sid))
-            .map(|subscription| NewSubscription {
-                needs_retained: needs_values && subscription.retain_handling() != RETAIN_HANDLING_NEVER,
-                subscription,
-            })
-            .collect();
-        if !subscriptions.is_empty() {
-            self.change_stored(Request::Subscribe(attachment, subscriptions), now);
-        }
     }
 
     /// Gives the store the filters of a subscription that the rules have widened.

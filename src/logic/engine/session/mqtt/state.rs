@@ -1,6 +1,6 @@
 //! State of one MQTT session. It passes to the next connection when the client resumes the session.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use glocal_core::count::{Counter, Drop as DropReason};
@@ -18,9 +18,7 @@ use super::end::MqttEnd;
 use super::farewell::WillProgress;
 use super::message::Will;
 use super::outbox::Outbox;
-use super::overlap::Overlap;
-use super::reading::{Job, Reading};
-use super::recent::RecentRetained;
+use super::overtaken::Overtaken;
 use super::site_states::SiteStates;
 use super::terms::ConnectOptions;
 use crate::message::record::Tag;
@@ -49,14 +47,12 @@ pub(super) struct State {
     pub(super) will: Option<Box<Will>>,
     pub(super) will_progress: WillProgress,
     pub(super) store: Stored,
-    pub(super) overlap: Option<Box<Overlap>>,
+    pub(super) overtaken: Overtaken,
 
     /// Name of the current publish.
     pub(super) name: Vec<u8>,
     /// Topics by their aliases.
     pub(super) aliases: BTreeMap<u32, Box<str>>,
-    /// True if the current publish has been sent to the home for retaining.
-    pub(super) is_retained: bool,
     pub(super) answers: Answers,
     /// Present for a client of MQTT 3.1.1.
     pub(super) returning: Option<Returning>,
@@ -78,14 +74,11 @@ pub(super) struct State {
     pub(super) deferred: Option<Box<Deferred>>,
 
     pub(super) outbox: Outbox,
-    pub(super) reading: Reading,
-    /// Present while a subscription that gets retained values is new.
-    pub(super) recent: Option<Box<RecentRetained>>,
     /// Present while a subscription may match the state of a site.
     pub(super) site_states: Option<Box<SiteStates>>,
     /// Time of the next check of the lanes, while the client is not draining them.
     pub(super) next_lane_check: Option<Time>,
-    /// Memory of `outbox`, `reading`, `recent`, `answers`, `site_states` and `overlap`.
+    /// Memory of `outbox`, `answers`, `site_states` and `overtaken`.
     charge: Charge,
 }
 
@@ -157,14 +150,12 @@ pub(super) struct Deferred {
     pub(super) problem: String,
     /// New subscriptions by their first number, each with the position of its code and its filter.
     pub(super) added: BTreeMap<u32, (usize, Box<str>)>,
-    /// Jobs that fetch retained messages, for the new subscriptions that request them.
-    pub(super) jobs: BTreeMap<u32, Job>,
+    /// New subscriptions that need the retained messages.
+    pub(super) need_retained: BTreeSet<u32>,
     /// Filters of an `UNSUBSCRIBE`.
     pub(super) removed: Vec<Box<str>>,
     /// True once a session store has been given the change, or needs none.
     pub(super) is_registered: bool,
-    /// True if the session store sends the retained messages.
-    pub(super) has_values: bool,
 }
 
 /// Guard of a session's entry in the table of client ids. Dropping it frees the id.
@@ -212,10 +203,9 @@ impl State {
             will: None,
             will_progress: WillProgress::default(),
             store: Stored::default(),
-            overlap: None,
+            overtaken: Overtaken::default(),
             name: Vec::new(),
             aliases: BTreeMap::new(),
-            is_retained: false,
             answers: Answers::default(),
             returning: None,
             subscriptions: BTreeMap::new(),
@@ -227,8 +217,6 @@ impl State {
             paid_filters: 0,
             deferred: None,
             outbox: Outbox::default(),
-            reading: Reading::default(),
-            recent: None,
             site_states: None,
             next_lane_check: None,
         }
@@ -246,11 +234,9 @@ impl State {
 
     /// Charges the memory that the session holds beside its lanes.
     pub(super) fn charge_memory(&mut self) {
-        let ids_bytes = self.overlap.as_ref().map_or(0, |overlap| overlap.held_bytes());
         let states_bytes = self.site_states.as_ref().map_or(0, |states| states.held_bytes());
-        let retained_bytes = self.reading.held_bytes() + self.recent.as_ref().map_or(0, |recent| recent.held_bytes());
-        let messages_bytes = self.outbox.held_bytes() + retained_bytes + self.answers.held_bytes();
-        self.charge.set_held(messages_bytes + ids_bytes + states_bytes);
+        let messages_bytes = self.outbox.held_bytes() + self.answers.held_bytes();
+        self.charge.set_held(messages_bytes + self.overtaken.held_bytes() + states_bytes);
     }
 
     /// Counts messages that the client will not get.
@@ -269,8 +255,8 @@ impl State {
         }
     }
 
-    /// Counts messages that were not retained, or subscriptions that did not receive their retained messages.
-    pub(super) fn count_not_retained(&self, count: usize) {
-        self.client.tenant().counters().class(Class::Ctrl).dropped(DropReason::NotRetained, count as u64);
+    /// Counts a message that was not retained.
+    pub(super) fn count_not_retained(&self) {
+        self.client.tenant().counters().class(Class::Ctrl).dropped(DropReason::NotRetained, 1);
     }
 }

@@ -15,7 +15,6 @@ use glocal_wire::mqtt::{Code, Filters, MqttError, Options, encode};
 use super::end::{MqttEnd, code_of, for_subscribe};
 use super::message::Untranslated;
 use super::narrow::parts_of;
-use super::reading::Job;
 use super::share::group_of;
 use super::site_states::{self, SiteStates};
 use super::state::{Deferred, State};
@@ -75,11 +74,10 @@ impl State {
                 Err(Untranslated::Broken(error)) => return Err(error.into()),
             };
             match added {
-                Ok((sid, job)) => {
-                    if job.is_some() {
-                        self.recent.get_or_insert_default().subscribe(now);
+                Ok((sid, needs_retained)) => {
+                    if needs_retained {
+                        answer.need_retained.insert(sid);
                     }
-                    answer.jobs.extend(job.map(|job| (sid, job)));
                     answer.added.insert(sid, (answer.codes.len(), text.into()));
                     answer.codes.push(options.qos as u8);
                 }
@@ -96,8 +94,7 @@ impl State {
         Ok(())
     }
 
-    /// Adds or replaces a subscription. Returns its first number, and the job that fetches its retained messages, if
-    /// any.
+    /// Adds or replaces a subscription. Returns its first number, and true if it needs the retained messages.
     pub(super) fn subscribe(
         &mut self,
         text: &str,
@@ -106,7 +103,7 @@ impl State {
         id: u32,
         now: Time,
         effects: &mut Effects,
-    ) -> Result<(u32, Option<Job>), Deny> {
+    ) -> Result<(u32, bool), Deny> {
         let tag = Tag { options, id, has_dollar: mapped.filters.iter().any(|filter| has_dollar(filter)) };
         let filters = mapped.filters.iter().map(|filter| RawFilter::parse(filter)).collect::<Result<Vec<_>, _>>()?;
         let (filter, parent) = filters.split_last().ok_or(Deny::NoDestination)?;
@@ -132,7 +129,7 @@ impl State {
         let filters: Arc<[RawFilter]> = new.filters.into();
 
         // The old subscription is removed last, so that no message is missed.
-        self.tags.insert(sid, (tag, Arc::clone(&filters)));
+        self.tags.insert(sid, (tag, filters));
         let old = self.subscriptions.insert(text.into(), sid);
         // Retain Handling 0 always sends retained messages, and 1 sends them only for a new subscription.
         let wants_retained = tag.options.retain_handling == 0 || (tag.options.retain_handling == 1 && old.is_none());
@@ -142,9 +139,7 @@ impl State {
         if let Some(old) = old {
             self.end_subscription(old, effects);
         }
-        let has_job = wants_retained && mapped.group.is_none() && self.client.tenant().section().streams.is_some();
-        let job = if has_job { Some(Job::new(text, sid, filters, tag, now)) } else { None };
-        Ok((sid, job))
+        Ok((sid, wants_retained && group.is_none()))
     }
 
     /// Registers a subscription for the states of the tenant's sites.
@@ -249,12 +244,7 @@ impl State {
     /// Writes the deferred `SUBACK` or `UNSUBACK`, whose commands have taken effect.
     pub(super) fn write_deferred(&mut self, effects: &mut Effects) {
         let Some(answer) = self.deferred.take() else { return };
-        let Deferred { is_subscribe, id, codes, problem, jobs, has_values, .. } = *answer;
-        if !has_values || self.store.attached.is_none() {
-            for job in jobs.into_values() {
-                self.reading.add(job, &self.subscriptions, !self.identity.shared.links().is_empty());
-            }
-        }
+        let Deferred { is_subscribe, id, codes, problem, .. } = *answer;
         if is_subscribe {
             let problem = self.options.problem(&problem, codes.len());
             encode::suback(&mut effects.replies, self.options.version, id, &codes, problem.bytes());

@@ -1,7 +1,6 @@
 //! The options that an MQTT client has chosen in its `CONNECT`, such as protocol version, keep-alive, session expiry
 //! and maximum packet size.
 
-use glocal_core::limits::MQTT_PARKED_SECONDS_MAX;
 use glocal_wire::mqtt::{Connect, PropertyWriter, Version, encode, id};
 
 /// Maximum number of deliveries that a client has not acknowledged, unless its own Receive Maximum is lower.
@@ -44,10 +43,8 @@ impl ConnectOptions {
         }
     }
 
-    /// Reads the options of a `CONNECT`. `stored_seconds_max` is the session store's limit on the session expiry, if
-    /// there is a store.
-    pub(super) fn of(connect: &Connect<'_>, stored_seconds_max: Option<u32>) -> Self {
-        let expiry_seconds_max = stored_seconds_max.unwrap_or(MQTT_PARKED_SECONDS_MAX);
+    /// Reads the options of a `CONNECT`. `expiry_seconds_max` is the tenant's limit on the session expiry.
+    pub(super) fn of(connect: &Connect<'_>, expiry_seconds_max: u32) -> Self {
         let number = |id| connect.properties.number(id);
         let expiry_seconds = match connect.version {
             Version::V3 if !connect.is_clean => u32::MAX,

@@ -7,12 +7,17 @@ use std::task::{Context, Waker};
 
 use bytes::BytesMut;
 use glocal_core::access::identity::Role;
+use glocal_core::mqtt::stored::StoreState;
 use glocal_wire::mqtt::{Qos, Version, encode};
 
 use super::{DisconnectKind, MqttEnd, MqttSession};
 use crate::session::client::Effects;
 use crate::session::machine::Machine as _;
 use crate::testing::{Node, principal};
+
+mod stub_store;
+
+pub(crate) use stub_store::StubStore;
 
 /// Contents of a `CONNECT`.
 #[derive(Clone, Copy)]
@@ -51,8 +56,16 @@ pub(crate) struct Device {
 }
 
 impl Device {
-    /// Sends `CONNECT`.
+    /// Sends `CONNECT`. If tenantA has a home, a broker without a session store gets a stub.
     pub(crate) fn open(node: &mut Node, hello: Hello<'_>) -> Self {
+        let tenant = node.tenant("tenantA");
+        if tenant.section().streams.is_some() && tenant.session_store() == StoreState::Off {
+            node.open_stub_store();
+        }
+        Self::open_without_stub(node, hello)
+    }
+
+    pub(crate) fn open_without_stub(node: &mut Node, hello: Hello<'_>) -> Self {
         let principal = principal(hello.tenant, hello.agent, Role::Tenant);
         let mut device = Self {
             session: MqttSession::new(
@@ -194,6 +207,7 @@ impl Device {
             node.driver.apply(command);
         }
         node.driver.commit(node.now);
+        node.run_stub_store();
     }
 }
 

@@ -23,6 +23,12 @@ fn node() -> Node {
     node
 }
 
+fn node_with_store() -> Node {
+    let node = node();
+    node.open_stub_store();
+    node
+}
+
 fn drops(node: &Node, class: Class, reason: DropReason) -> u64 {
     node.tenant("tenantA").counters().class(class).drops(reason)
 }
@@ -84,7 +90,7 @@ fn qos_2_is_published_once_and_overlapping_subscriptions_get_one_message() {
 #[test]
 fn another_message_with_an_unreleased_id_is_new() {
     let node = &mut node();
-    let mut reader = Device::with(node, KEPT, &[("a", 0)]);
+    let mut reader = Device::with(node, V3, &[("a", 0)]);
     let mut writer = Device::with(node, V5, &[]);
     writer.publish(node, "a=1", 2, 9);
     writer.repeat(node, "a=2", 2, 9);
@@ -129,7 +135,7 @@ fn a_bridge_gets_no_echo_and_a_shared_subscription_each_message_once() {
 
 #[test]
 fn a_parked_member_gets_messages_only_while_no_other_is_connected() {
-    let node = &mut node();
+    let node = &mut node_with_store();
     let mut parked = Device::with(node, KEPT, &[("$share/g/a", 1)]);
     parked.part(node, DisconnectKind::Lost);
     let mut connected = Device::with(node, Hello { id: "connected", ..V5 }, &[("$share/g/a", 1)]);
@@ -141,7 +147,7 @@ fn a_parked_member_gets_messages_only_while_no_other_is_connected() {
     connected.unsubscribe(node, "$share/g/a");
     writer.publish(node, "a=kept", 1, 5);
     parked.run(node);
-    assert_eq!(Device::open(node, KEPT).read(node), ["CONNACK 01 00", "a=kept q1 #1"]);
+    assert_eq!(Device::open(node, KEPT).read(node), ["CONNACK 01 00", "a=kept q1 #32768"]);
 }
 
 #[test]
@@ -294,8 +300,8 @@ fn a_will_is_published_once_unless_it_is_withdrawn_or_forbidden() {
 }
 
 #[test]
-fn a_delayed_will_waits_for_its_client_and_a_session_expires() {
-    let node = &mut node();
+fn a_delayed_will_waits_for_its_client() {
+    let node = &mut node_with_store();
     let mut watcher = Device::with(node, V3, &[("#", 0)]);
     let hello = Hello { is_clean: false, properties: b"\x11\0\0\0\x09", will: Some(("will", b"\x18\0\0\0\x05")), ..V5 };
     let mut first = Device::with(node, hello, &[]);
@@ -303,50 +309,19 @@ fn a_delayed_will_waits_for_its_client_and_a_session_expires() {
     let mut second = Device::open(node, hello);
     assert_eq!((second.read(node), first.session.is_over()), (vec!["CONNACK 01 00".to_owned()], true));
     second.part(node, DisconnectKind::Lost);
-    for (millis, wills, is_over) in [(4_999, 0, false), (1, 1, false), (3_999, 0, false), (1, 0, true)] {
+    for (millis, wills, is_over) in [(4_999, 0, false), (1, 1, true)] {
         node.now = node.now.plus_millis(millis);
         second.run(node);
         assert_eq!((watcher.read(node).len(), second.session.is_over()), (wills, is_over));
     }
-    Device::with(node, hello, &[]);
-}
-
-#[test]
-fn a_parked_session_repeats_what_was_unanswered_and_then_what_it_may_still_read() {
-    let node = &mut node();
-    let mut old = Device::with(node, KEPT, &[("a/#", 2)]);
-    let mut writer = Device::with(node, V5, &[]);
-    for (message, qos, id) in [("a/1=", 1, 1), ("a/2=", 2, 2), ("a/3=", 2, 3), ("a/secret=", 1, 4)] {
-        writer.publish(node, message, qos, id);
-    }
-    assert_eq!(old.read(node).len(), 4);
-    assert_eq!(
-        [old.send(node, b"\x50\x02\0\x02"), old.publish(node, "b=once", 2, 7)].concat(),
-        ["PUBREL #2", "PUBREC #7"]
-    );
-    old.part(node, DisconnectKind::Lost);
-    for (message, qos) in [("a/4=", 0), ("a/5=", 1), ("a/secret=", 1)] {
-        writer.publish(node, message, qos, 5);
-    }
-    writer.publish_with(node, "a/short=", 1, 6, b"\x02\0\0\0\x01");
-    old.run(node);
-    node.now = node.now.plus_millis(1_000);
-    add_rule(node, true, false, "a.secret");
-
-    writer.subscribe(node, "b", 0, b"");
-    let mut new = Device::open(node, KEPT);
-    assert_eq!(new.read(node), ["CONNACK 01 00", "a/1= q1 #1 dup", "PUBREL #2", "a/3= q2 #3 dup", "a/5= q1 #5"]);
-    assert_eq!((new.publish(node, "b=once", 2, 7), writer.read(node)), (vec!["PUBREC #7".to_owned()], vec![]));
-    assert_eq!([drops(node, Class::Live, DropReason::Parked), drops(node, Class::Ctrl, DropReason::Aged)], [1, 1]);
-    assert!(old.session.is_over());
 }
 
 #[test]
 fn a_full_parked_session_slows_nobody_and_leaves_no_memory_behind() {
-    let node = &mut node();
+    let node = &mut node_with_store();
     let mut writer = Device::with(node, V5, &[]);
     let memory = Arc::clone(node.tenant("tenantA").memory());
-    let mut parked = Device::with(node, KEPT, &[("a", 1)]);
+    let mut parked = Device::with(node, KEPT, &[("$share/g/a", 1)]);
     parked.part(node, DisconnectKind::Lost);
     for _ in 0..MQTT_PARKED_MESSAGES_MAX + 3 {
         assert_eq!(writer.publish(node, "a=1", 1, 1), ["PUBACK #1"]);
@@ -383,4 +358,11 @@ fn a_later_allow_rule_reaches_a_narrowed_subscription() {
     assert_eq!(read_after_publishes(node), ["a/1=", "a/2="]);
     add_rule(node, false, false, ">");
     assert_eq!(read_after_publishes(node), ["a/1=", "a/2=", "b="]);
+}
+
+#[test]
+fn a_tenant_without_a_home_has_only_clean_sessions() {
+    let node = &mut node();
+    assert_eq!(Device::open(node, KEPT).read(node), ["CONNACK 00 03"]);
+    assert_eq!(Device::open(node, V3).read(node), ["CONNACK 00 00"]);
 }

@@ -1,5 +1,5 @@
-//! Parses a message store's JSON response to an MQTT publish, or to a request about retained messages. The result is a
-//! commit, a missing stream, or a refusal.
+//! Parses a message store's JSON response to an MQTT publish. The result is a commit,
+//! a missing stream, or a refusal.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
 use glocal_core::limits::TEXT_BYTES_MAX;
@@ -17,8 +17,7 @@ pub(super) enum Verdict {
     Committed,
     /// No stream captures the subject, or the broker is not the store.
     NoStream,
-    /// The kind is `None` if it is unknown, or if the response cannot be parsed.
-    Refused(Option<ErrorKind>, Refusal),
+    Refused(Refusal),
 }
 
 #[derive(Deserialize)]
@@ -43,7 +42,7 @@ impl Verdict {
     /// Parses an error response of the session store. Returns `None` if the broker no longer has a session store.
     pub(super) fn refusal_of_sessions(payload: &[u8]) -> Option<Refusal> {
         match Self::read_with(payload, SESSIONS_REFUSE) {
-            Self::Refused(_, refusal) => Some(refusal),
+            Self::Refused(refusal) => Some(refusal),
             Self::Committed | Self::NoStream => None,
         }
     }
@@ -57,7 +56,7 @@ impl Verdict {
             Ok(Response { error: Some(error), .. }) => (ErrorKind::of(error.code, error.err_code), error.description),
             _ => (None, "its answer cannot be read".to_owned()),
         };
-        Self::Refused(kind, refusal(kind, introduction, &description))
+        Self::Refused(refusal(kind, introduction, &description))
     }
 }
 

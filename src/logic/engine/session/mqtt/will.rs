@@ -43,7 +43,7 @@ impl State {
         effects.more = false;
         let retries_at = match attempt {
             Attempt::Published(published) => {
-                self.note_will_published(&will, &published, now, effects);
+                self.note_will_published(&published, now, effects);
                 return None;
             }
             Attempt::Refused(refusal) => {
@@ -99,25 +99,13 @@ impl State {
         oldest.any(|queued| queued <= until) || self.identity.shared.reliable.holds_back(tenant, class, until)
     }
 
-    fn note_will_published(&mut self, will: &Will, published: &Published, now: Time, effects: &mut Effects) {
+    fn note_will_published(&mut self, published: &Published, now: Time, effects: &mut Effects) {
         // The store deletes its copy in the commit that queues the will.
         self.store.has_will &= published.copies.queued.is_none();
-        let message = will.message();
-        if message.retain && published.copies.queued.is_some() && self.is_at_degraded_site() {
-            // Retain the will at the home directly, without waiting for the site to recover. If the queue for this
-            // request is full, the home gets the will after the recovery.
-            let _ = self.retain(&message, None, now, effects);
-        }
         // Flush, so that the next check of the edges finds the will in their lanes.
         effects.flush(&self.identity.shared, now);
         let under_way = UnderWay { class: published.class, published_at: now, awaits_brokers: published.pending };
         self.will_progress.under_way = if published.targets > 0 { Some(under_way) } else { None };
-    }
-
-    fn is_at_degraded_site(&self) -> bool {
-        let tenant = self.client.tenant();
-        tenant.session_store() == StoreState::Degraded
-            && tenant.section().store_at(&self.identity.shared.node).is_some_and(|store| store.site.is_some())
     }
 
     /// Passes a will that could not be published live to the session store, which retains it and queues it for the
@@ -134,7 +122,6 @@ impl State {
             elsewhere: StoredReceivers::All,
             key: Some(self.key()),
             packet_id: None,
-            is_arrival: false,
             sent_at: now,
             follows_since: None,
         };

@@ -16,6 +16,7 @@ use glocal_core::mqtt::RETAINED_STREAM;
 use crate::config::{StreamConfig, limit};
 use crate::keeper::Keeper;
 use crate::keeper::requests::draft::Draft;
+use crate::keeper::writers::percent_of;
 
 /// Maximum number of streams that an [`Overbooking`] names.
 const NAMED_STREAMS_MAX: usize = 3;
@@ -71,14 +72,14 @@ impl Keeper {
         Some(Overbooking { streams_bytes, mqtt_bytes, largest })
     }
 
-    /// Returns the share of the quota for the queues of MQTT sessions, in bytes.
+    /// Returns the share of the quota for the queues of MQTT sessions, in bytes. A tenant without MQTT has none.
     pub(super) fn reserved_by_queues(&self) -> u64 {
-        self.sessions.as_ref().map_or(0, |sessions| sessions.queues_bytes_max(self))
+        if self.writers.expects_mqtt { percent_of(self.quota.bytes, self.writers.terms.queues_percent) } else { 0 }
     }
 
     /// Returns the share of the quota for retained messages, in bytes. A tenant without MQTT has none.
     pub(super) fn reserved_by_retained(&self) -> u64 {
-        let uses_mqtt = self.sessions.is_some() || self.catalog.stream_id(RETAINED_STREAM).is_ok();
+        let uses_mqtt = self.writers.expects_mqtt || self.catalog.stream_id(RETAINED_STREAM).is_ok();
         if uses_mqtt { self.retained_limits().all } else { 0 }
     }
 

@@ -1,8 +1,8 @@
 //! Enforces the memory limit of a tenant's streams, and reports their usage to the tenant and the operator.
 
 use glocal_core::jetstream::{API_LEVEL, ApiError};
+use glocal_core::mqtt::RETAINED_STREAM;
 use glocal_core::mqtt::stored::Request;
-use glocal_core::mqtt::{RETAIN_REQUEST, RETAINED_STREAM};
 use glocal_core::outcome::StoreResource;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -90,7 +90,7 @@ impl DropCounts {
 
 /// Returns true if the store has promised to keep the operation's message, so that dropping it counts as a loss.
 fn is_owed(operation: &Operation) -> bool {
-    *operation.subject != *RETAIN_REQUEST && !operation.mqtt.as_deref().is_some_and(Request::is_qos0_publish)
+    !operation.mqtt.as_deref().is_some_and(Request::is_qos0_publish)
 }
 
 impl Keeper {

@@ -114,9 +114,13 @@ impl Sites {
         if region.has_client(creator.author().name()) { Ok(()) } else { Err(only_own_clients(own)) }
     }
 
-    /// At a confined site, refuses replication from another site, because the edge would drop its requests.
+    /// At a confined site, refuses replication from another site, because the edge would drop its requests. A removed
+    /// site whose broker keeps a session store replicates nothing.
     pub(super) fn check_reachable(&self, store: &str) -> Result<(), ApiError> {
         let own = self.own_name();
+        if self.session_stores.contains(own) {
+            return Err(refusal(format!("'{own}' is no longer a site")));
+        }
         if self.own_region().is_none() || store == own || store == SiteName::HOME {
             return Ok(());
         }

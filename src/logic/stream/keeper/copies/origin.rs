@@ -68,11 +68,13 @@ impl Copies<'_> {
         origin: &str,
         operation: &Operation,
     ) -> Result<Progress, StepError> {
-        if !operation.permissions.is_store() {
+        // Peer sessions and definitions share this subject with replication requests. A session store has only the first.
+        let is_of_peer = is_peer_request(&operation.payload);
+        let is_permitted = (is_of_peer && operation.permissions.is_session_store()) || operation.permissions.is_store();
+        if !is_permitted {
             return Err(ApiError::not_permitted().into());
         }
-        // Peer sessions and definitions share this subject with replication requests.
-        if is_peer_request(&operation.payload) {
+        if is_of_peer {
             return self.serve_peer(operation).unwrap_or_else(|| Err(no_stored_sessions().into()));
         }
         if Definition::is_definition(&operation.payload) {
@@ -462,7 +464,7 @@ impl AuthorisedRequest<'_> {
 /// Returns the refusal of a peer that has got the plan with stored sessions before this store. A peer of 0.11.0
 /// turns its sessions off after any other kind of refusal.
 fn no_stored_sessions() -> ApiError {
-    ApiError::new(ErrorKind::Unavailable, "this store's bundle has no stored MQTT sessions yet")
+    ApiError::new(ErrorKind::Unavailable, "this store has no MQTT sessions")
 }
 
 fn unreadable_request() -> ApiError {

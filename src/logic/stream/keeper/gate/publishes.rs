@@ -79,10 +79,7 @@ impl Acknowledgements {
 }
 
 /// Checks a publish, if it is a retained message of MQTT.
-pub(in crate::keeper) fn check_retained_publish(
-    operation: &Operation,
-    directives: &Directives<'_>,
-) -> Result<(), ApiError> {
+fn check_retained_publish(operation: &Operation, directives: &Directives<'_>) -> Result<(), ApiError> {
     if !operation.subject.starts_with(RETAINED_PREFIX) {
         return Ok(());
     }

@@ -1,7 +1,6 @@
 //! Dispatches the requests of the JetStream API by their subjects, and makes the checks that all of them share.
 
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::mqtt::{PAGE_REQUEST, RETAIN_REQUEST};
 use glocal_core::site::COPY_PREFIX;
 use serde::Deserialize;
 use serde_json::Value;
@@ -50,11 +49,7 @@ impl Keeper {
             self.consumers().pull_by_name(stream, name, operation)?;
             return Ok(Progress::Done(()));
         }
-        match &*operation.subject {
-            RETAIN_REQUEST => return self.retain(operation),
-            PAGE_REQUEST => return self.read_retained(operation),
-            _ => check_api_level(operation)?,
-        }
+        check_api_level(operation)?;
         if operation.is_change_set() {
             let content = done!(self.serve_changes(operation)?);
             let answer = |to| Answer { awaits_interest: true, ..Answer::plain(to, content.to_string()) };

@@ -11,13 +11,16 @@ use super::unused::UnusedFilter;
 use super::{Number, Sessions};
 use crate::keeper::bounds::ledger::{AccountId, Ledger, Resource};
 use crate::keeper::{Keeper, Progress};
-use crate::limits::{MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_STORED_FILTER_BYTES};
+use crate::limits::{MQTT_STEP_ITEMS_MAX, MQTT_STORED_FILTER_BYTES};
 
 /// Maximum number of unused filters that one admission evicts. This frees enough memory for the largest request, and
 /// maintenance evicts the rest.
 const EVICTIONS_MAX: usize = 4 * MQTT_STEP_ITEMS_MAX;
 /// The margin of [`Sessions::has_ample_memory`] is at most the memory limit divided by this number.
 const AMPLE_MARGIN_DIVISOR: u64 = 8;
+/// Upper limit of that margin, in bytes.
+const AMPLE_MARGIN_BYTES_MAX: u64 = 64 * 1024;
+
 /// Returns the client identity in a session key: `<region>/<agent>`, or the uid of a certificate without these parts.
 pub(super) fn name_in_key(key: &str) -> &str {
     let owner = key.split_once(' ').map_or(key, |(owner, _client_id)| owner);
@@ -99,7 +102,7 @@ impl Sessions {
         let unused_bytes = self.filters.unused.count_of(account) as u64 * MQTT_STORED_FILTER_BYTES;
         let used_bytes = keeper.ledger.held(account, Resource::Memory).saturating_sub(unused_bytes);
         // The unused filters of other accounts leave a quarter free, and this account's unused filters can be evicted.
-        let margin_bytes = (keeper.memory_bytes_max / AMPLE_MARGIN_DIVISOR).min(MQTT_PAGE_BYTES as u64);
+        let margin_bytes = (keeper.memory_bytes_max / AMPLE_MARGIN_DIVISOR).min(AMPLE_MARGIN_BYTES_MAX);
         let more_bytes = (used_bytes + margin_bytes).saturating_sub(unused_bytes);
         more_bytes == 0 || keeper.has_memory_for(account, more_bytes)
     }
@@ -133,7 +136,7 @@ impl Sessions {
             }
         }
         self.charge_all(&mut keeper.ledger);
-        keeper.writers.sessions = Some(self.terms);
+        keeper.writers.has_sessions = true;
     }
 
     /// Charges everything that the sessions hold to a ledger that does not include it yet.

@@ -86,12 +86,6 @@ pub(super) struct Client {
     pub(super) attachment: Option<Attachment>,
     /// Sequence of the first entry for this attachment. Earlier entries with QoS 0 are dropped.
     pub(super) attached_from: u64,
-    /// Sequence after the last entry that a scan for retained values has queued.
-    pub(super) scanned_until: u64,
-    /// See [`Open::live_until`].
-    pub(super) live_until: Time,
-    /// Latest time of a publish of this session that was refused for lack of memory.
-    pub(super) gap_at: Option<Time>,
     /// True if the session has ended, and only its rows are left.
     pub(super) has_ended: bool,
 }
@@ -173,7 +167,6 @@ impl Sessions {
             client.ends_at = None;
             client.attachment = Some(attachment);
             client.attached_from = attached_from;
-            client.live_until = open.live_until;
         });
 
         self.attached.insert(attachment, number);

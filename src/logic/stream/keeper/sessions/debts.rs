@@ -30,14 +30,12 @@ pub(super) enum Duty {
     Publish,
     /// Retain a message that a limit has kept out of the table, unless the topic has a newer value by now.
     Retain,
-    /// Send the topic's current value again after a stale message.
-    Correct,
 }
 
 /// Identity of a debt. A new debt replaces the one with the same slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Slot {
-    /// Hash of the client, or 0 for a correction.
+    /// Hash of the client.
     client: u64,
     /// Hash of the topic, or 0 for a will that is not retained.
     topic: u64,
@@ -50,8 +48,6 @@ enum Kind {
     Value,
     /// The will of the connection with this number, which is not retained.
     Event(u32),
-    /// A correction after a stale message.
-    Correction,
 }
 
 /// Deferred action on one message.
@@ -105,10 +101,6 @@ impl Slot {
     pub(super) fn of_value(keeper: &Keeper, message: &Message<'_>) -> Option<Self> {
         Some(Self { client: message.writer?.client, topic: keeper.catalog.hash(message.name).low, kind: Kind::Value })
     }
-
-    pub(super) fn of_correction(keeper: &Keeper, message: &Message<'_>) -> Self {
-        Self { client: 0, topic: keeper.catalog.hash(message.name).low, kind: Kind::Correction }
-    }
 }
 
 impl Debt {
@@ -119,7 +111,7 @@ impl Debt {
     }
 
     pub(super) fn fan_out(&self, source: Number) -> FanOut {
-        FanOut::new(self.message.clone(), self.ns, self.here, self.elsewhere, source)
+        FanOut { may_drop: true, ..FanOut::new(self.message.clone(), self.ns, self.here, self.elsewhere, source) }
     }
 
     fn bytes(&self) -> u64 {

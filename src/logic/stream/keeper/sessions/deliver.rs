@@ -174,21 +174,11 @@ impl Sessions {
     fn send(&mut self, keeper: &mut Keeper, (number, attachment): (Number, Attachment), slot: Slot, entry: ForClient) {
         let seq = slot.seq;
         let is_duplicate = self.queues.send(keeper, number, slot);
-        let is_initial = self.clients.get(&number).is_some_and(|client| seq < client.scanned_until);
-        let delivery = Delivery { seq, is_duplicate, is_initial, ..delivery_of(keeper, entry) };
+        let ForClient { ns, qos, is_retained, wants_sender, ids, message } = entry;
+        let (made_at, age_ms) = (keeper.now, age_ms(keeper, ns));
+        let delivery = Delivery { seq, qos, is_retained, wants_sender, is_duplicate, made_at, age_ms, ids, message };
         keeper.cache.visit(DELIVERY_VISITS);
         keeper.notify(Notice::Event(attachment, Event::Delivery(Box::new(delivery))));
-    }
-
-    /// Sends a retained value to a connected client's session, bypassing its queue. Only the session can determine
-    /// whether it has already received the live copy.
-    pub(super) fn offer_value(&self, keeper: &mut Keeper, number: Number, ids: &[u64], offer: Offer<'_>) {
-        if let Some(attachment) = self.clients.get(&number).and_then(|client| client.attachment)
-            && let Some(entry) = self.entry_for(keeper, number, ids, offer)
-        {
-            let delivery = delivery_of(keeper, entry);
-            keeper.notify(Notice::Event(attachment, Event::Value(Box::new(delivery))));
-        }
     }
 
     /// Sends queued entries to a client until its window is full.
@@ -279,22 +269,6 @@ fn drop_reason(keeper: &Keeper, entry: Option<&ForClient>, seq: u64, attached_fr
         Some(DropReason::Revoked)
     } else {
         None
-    }
-}
-/// Returns the first delivery of an entry, without a sequence.
-fn delivery_of(keeper: &Keeper, entry: ForClient) -> Delivery {
-    let ForClient { ns, qos, is_retained, wants_sender, ids, message } = entry;
-    Delivery {
-        seq: 0,
-        qos,
-        is_retained,
-        wants_sender,
-        is_duplicate: false,
-        is_initial: false,
-        made_at: keeper.now,
-        age_ms: age_ms(keeper, ns),
-        ids,
-        message,
     }
 }
 

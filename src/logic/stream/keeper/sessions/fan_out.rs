@@ -5,20 +5,14 @@
 //! the message exactly once.
 
 use bytes::Bytes;
-use glocal_core::limits::MQTT_OVERLAP_MS;
 use glocal_core::mqtt::message::Message;
-use glocal_core::time::Time;
 
 use super::deliver::Offer;
 use super::entry::{Audience, DemandLevel};
 use super::filters::Demand;
 use super::{Number, Sessions};
-use crate::clock::NANOS_PER_MILLI;
 use crate::keeper::Keeper;
 use crate::limits::MQTT_FAN_OUT_COST_MAX;
-
-/// Allowance for the time on the link, which the age of a peer's entry does not include, in milliseconds.
-const LINK_DELAY_MS: u64 = 500;
 
 /// Work of offering a message to one session, in visits (see `Cache::visit`).
 const RECEIVER_VISITS: usize = 8;
@@ -36,8 +30,8 @@ pub(super) struct FanOut {
     pub(super) elsewhere: Audience,
     /// Session that has sent the message, or 0.
     pub(super) source: Number,
-    /// Arrival time, if the message is a live copy from another broker. The time is not stored.
-    pub(super) arrived_at: Option<Time>,
+    /// True if a full queue for the home may drop the message, because it could not be refused. It is not stored.
+    pub(super) may_drop: bool,
     /// Lowest number of a session that may still lack the message.
     pub(super) next: Number,
     /// Number under which the fan-out is stored, or `None` if it has no rows yet.
@@ -49,7 +43,7 @@ pub(super) struct FanOut {
 
 impl FanOut {
     pub(super) const fn new(message: Bytes, ns: u64, here: Audience, elsewhere: Audience, source: Number) -> Self {
-        Self { message, ns, here, elsewhere, source, arrived_at: None, next: 0, row: None, receivers: None }
+        Self { message, ns, here, elsewhere, source, may_drop: false, next: 0, row: None, receivers: None }
     }
 }
 
@@ -93,11 +87,7 @@ impl Sessions {
             }
             let is_own = number == fan_out.source;
             let offer = Offer { message: &message, encoded: &encoded, ns: fan_out.ns, audience: fan_out.here, is_own };
-            if fan_out.here == Audience::Silent {
-                self.offer_value(keeper, number, &ids, offer);
-            } else if !self.has_live_copy(keeper, number, &fan_out, &message) {
-                self.offer(keeper, number, &ids, offer);
-            }
+            self.offer(keeper, number, &ids, offer);
         }
         self.limit_queues(keeper);
 
@@ -109,39 +99,17 @@ impl Sessions {
         self.fan_outs.push_front(fan_out);
     }
 
-    /// Returns true if a session that this store has taken over gets a message by direct routing (its *live* copy), or
-    /// has already received it that way.
-    fn has_live_copy(&self, keeper: &Keeper, number: Number, fan_out: &FanOut, message: &Message<'_>) -> bool {
-        let live_until = self.clients.get(&number).map_or(Time::IMMEDIATELY, |client| client.live_until);
-        if let Some(arrived_at) = fan_out.arrived_at {
-            return arrived_at < live_until;
-        }
-        if live_until == Time::IMMEDIATELY || message.id == 0 || !self.peers.contains_key(&fan_out.source) {
-            return false;
-        }
-        // The session tracks the ids of live copies only from the takeover on, so it cannot deduplicate older messages.
-        let age_ms = keeper.clock.ns.saturating_sub(fan_out.ns) / NANOS_PER_MILLI;
-        keeper.now.plus_millis(MQTT_OVERLAP_MS) < live_until.plus_millis(age_ms.saturating_add(LINK_DELAY_MS))
-    }
-
     /// Returns the receivers that still lack a message, in the form of [`FanOut::receivers`].
     fn receivers(&self, keeper: &mut Keeper, fan_out: &FanOut, message: &Message<'_>) -> Vec<(Number, u64)> {
         let is_for_clients = !matches!(fan_out.here, Audience::Nobody | Audience::Silent);
         let is_for_peers = fan_out.elsewhere != Audience::Nobody;
-        let is_for_newcomers = fan_out.here == Audience::Silent && self.newcomers.may_have_any(keeper.now);
         let as_receiver = |demand: &Demand| {
             (is_for_peers && demand.peer != fan_out.source).then_some((demand.peer, demand.want as u64))
         };
         let mut receivers = Vec::new();
-        let mut subscriptions_seen = 0;
         let lookups = self.filters.find(message.name, |holders| {
             if is_for_clients {
                 receivers.extend(holders.subscriptions());
-            } else if is_for_newcomers {
-                subscriptions_seen += holders.subscriptions().len();
-                receivers.extend(
-                    holders.subscriptions().filter(|subscription| self.newcomers.contains(*subscription, keeper.now)),
-                );
             }
             receivers.extend(holders.peers.iter().filter_map(as_receiver));
         });
@@ -153,7 +121,7 @@ impl Sessions {
         if is_for_peers && message.writer.is_some() && keeper.site().is_some() {
             receivers.extend(self.peers.keys().map(|home| (*home, DemandLevel::Values as u64)));
         }
-        keeper.cache.visit(LOOKUP_VISITS * lookups + subscriptions_seen + receivers.len());
+        keeper.cache.visit(LOOKUP_VISITS * lookups + receivers.len());
         receivers.retain(|(number, _)| *number >= fan_out.next);
         receivers.sort_unstable_by(|one, other| other.cmp(one));
         // Several filters of one subscription can match.

@@ -8,14 +8,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use glocal_core::access::bundle::MqttTerms;
 use glocal_core::count::Drop as DropReason;
-use glocal_core::mqtt::message::Provenance;
 use glocal_core::mqtt::stored::{Ended, Event, Notice, Request, StoreState};
-use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained};
+use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM};
 use glocal_core::name::{Class, SiteName};
 use glocal_core::time::Time;
 
 use super::peers::PEER_KEY;
-use super::publish::retain_for_broker;
 use super::{Sessions, table};
 use crate::keeper::bounds::ledger::Resource;
 use crate::keeper::{Answer, Keeper, Operation, Owner, Permissions, Progress, StepError, Target};
@@ -24,39 +22,29 @@ use crate::rows::Stored;
 use crate::store::Row;
 
 impl Keeper {
-    /// Sets the configuration of stored sessions. Returns true if the keeper must reload its rows.
-    pub(crate) fn set_mqtt(&mut self, terms: Option<MqttTerms>) -> bool {
-        if let (Some(sessions), Some(terms)) = (&mut self.sessions, terms) {
-            sessions.terms = terms;
-            sessions.is_switched_off = false;
-            sessions.maintenance.review();
-            self.agenda.wake(Owner::Sessions, self.now);
-            self.writers.sessions = self.writers.sessions.and(Some(terms));
-            return false;
-        }
-        let has_changed = self.sessions.is_some() != terms.is_some();
-        if let Some(terms) = terms {
+    /// Sets the limits of stored sessions. The first call must precede the reading of the rows.
+    pub(crate) fn set_mqtt(&mut self, terms: MqttTerms, expects_mqtt: bool) {
+        self.writers.terms = terms;
+        self.writers.expects_mqtt = expects_mqtt;
+        let Some(sessions) = &mut self.sessions else {
             self.sessions = Some(Box::new(Sessions::new(terms)));
-        } else if let Some(sessions) = &mut self.sessions {
-            sessions.is_switched_off = true;
-        }
-        has_changed
+            return;
+        };
+        sessions.terms = terms;
+        sessions.maintenance.review();
+        self.agenda.wake(Owner::Sessions, self.now);
     }
 
     /// Returns a new session store for a keeper that resets, and the notices that close the old store.
     pub(in crate::keeper) fn restart_sessions(&self) -> (Option<Box<Sessions>>, Vec<Answer>) {
         let Some(old) = &self.sessions else { return (None, Vec::new()) };
-        let is_on = !old.is_switched_off;
+        // A store that has never opened has lost no commit, and keeps its publishers waiting.
         let has_opened = old.state != StoreState::Opening;
-        let state = if is_on { StoreState::Degraded } else { StoreState::Off };
-        // A store that was just switched on has reported no state yet, and keeps its publishers waiting.
-        let state_notice = if !is_on || has_opened { Some(Notice::State(state)) } else { None };
+        let state_notice = if has_opened { Some(Notice::State(StoreState::Degraded)) } else { None };
         let notices = state_notice.into_iter().chain(old.closing_notices());
-        // A store that has never opened has lost no commit.
         let gap_at = if has_opened { old.gap_at.max(Some(self.now)) } else { old.gap_at };
-        let debts = old.debts.after_reset(self);
-        let new = if is_on { Some(Box::new(Sessions { gap_at, debts, ..Sessions::new(old.terms) })) } else { None };
-        (new, notices.map(Answer::notice).collect())
+        let new = Sessions { gap_at, debts: old.debts.after_reset(self), ..Sessions::new(old.terms) };
+        (Some(Box::new(new)), notices.map(Answer::notice).collect())
     }
 
     /// Records that a publish was refused, so that later publishes of the MQTT client do not overtake its
@@ -71,8 +59,7 @@ impl Keeper {
         }
     }
 
-    /// Calls `run` with the session store, and schedules the store's next work. Returns `None` if the store is off or
-    /// not open yet.
+    /// Calls `run` with the session store, and schedules the store's next work. Returns `None` if the store is not open.
     fn with_sessions<T>(&mut self, run: impl FnOnce(&mut Sessions, &mut Self) -> T) -> Option<T> {
         if !self.is_open() {
             return None;
@@ -100,7 +87,7 @@ impl Keeper {
         self.with_sessions(Sessions::start);
         let is_on = self.sessions.is_some();
         if !self.follow_retained(is_on) && is_on {
-            // The retained messages may have changed while the sessions were switched off.
+            // The retained messages were written without a session store, so no other store has followed them.
             self.with_sessions(Sessions::compare_values);
         }
     }
@@ -132,7 +119,7 @@ impl Keeper {
         }
         // Without an open session store, each request gets an empty or negative response.
         match request {
-            Request::Open(attachment, _) => self.notify_now(Notice::Event(*attachment, Event::Declined)),
+            Request::Open(attachment, _) => self.notify_now(Notice::Event(*attachment, Event::Detached)),
             Request::End(end) => self.notify(Notice::Ended(Arc::clone(end), Ended::default())),
             _ => self.answer(operation, Bytes::new()),
         }
@@ -142,17 +129,6 @@ impl Keeper {
     /// Runs one step of a peer's request. Returns `None` if this store has no sessions.
     pub(in crate::keeper) fn serve_peer(&mut self, operation: &Operation) -> Option<Result<Progress, StepError>> {
         self.with_sessions(|sessions, keeper| sessions.serve_peer(keeper, operation))
-    }
-
-    /// Runs one step of a request to retain a message, from a broker without a session store.
-    pub(in crate::keeper) fn retain_for_broker(
-        &mut self,
-        message: &Retained<'_>,
-        provenance: Option<Provenance>,
-        operation: &Operation,
-    ) -> Result<Progress, StepError> {
-        self.with_sessions(|sessions, keeper| retain_for_broker(Some(sessions), keeper, message, provenance, operation))
-            .unwrap_or_else(|| retain_for_broker(None, self, message, provenance, operation))
     }
 
     /// Runs one step of timed work, and returns the time of the next step.

@@ -28,7 +28,7 @@ use std::collections::BTreeSet;
 use glocal_core::name::{RawFilter, SiteName};
 use glocal_core::time::Time;
 
-use super::entry::{DemandLevel, ForPeer, Item};
+use super::entry::{ForPeer, Item};
 use super::filters::Demand;
 use super::queues::Slot;
 use super::{Number, Sessions};
@@ -128,7 +128,7 @@ impl Peer {
 }
 
 impl Sessions {
-    fn peer_number(&self, site: Option<&SiteName>) -> Option<Number> {
+    pub(super) fn peer_number(&self, site: Option<&SiteName>) -> Option<Number> {
         let found = self.peers.iter().find(|(_, peer)| peer.site.as_ref() == site && !peer.has_ended);
         found.map(|(number, _)| *number)
     }
@@ -137,11 +137,10 @@ impl Sessions {
     pub(super) fn start_peers(&mut self, keeper: &mut Keeper) {
         // Each new run compares the lists anyway.
         self.confinement.clone_from(&keeper.sites.confinement);
-        self.review_peers(keeper);
         if keeper.site().is_some() && self.peer_number(None).is_none() {
-            let home = self.add_peer(keeper, None);
-            self.assume_all_topics(keeper, home, DemandLevel::Persistent);
+            self.add_peer(keeper, None);
         }
+        self.review_peers(keeper);
         for number in self.peers.keys().copied().collect::<Vec<_>>() {
             self.skip_sequences(keeper, number);
             self.begin_run(keeper, number);
@@ -188,6 +187,8 @@ impl Sessions {
 
     /// Ends the sessions of stores that are no longer peers of this store.
     pub(super) fn review_peers(&mut self, keeper: &mut Keeper) {
+        self.rename_peers(keeper);
+        self.review_unknown_home(keeper);
         let has_left = |peer: &Peer| !peer.has_ended && !is_peer(keeper, peer.site.as_ref());
         let left: Vec<_> = self.peers.iter().filter(|(_, peer)| has_left(peer)).map(|(number, _)| *number).collect();
         for number in left {
@@ -199,6 +200,21 @@ impl Sessions {
             self.maintenance.ended.insert(number);
         }
         self.review_permissions(keeper);
+    }
+
+    /// Continues the session of each store that has become a site under the site's name.
+    fn rename_peers(&mut self, keeper: &mut Keeper) {
+        let successor = |(number, peer): (&Number, &Box<Peer>)| {
+            let site = keeper.sites.successors.get(peer.site.as_ref()?)?;
+            if peer.has_ended || self.peer_number(Some(site)).is_some() { None } else { Some((*number, site.clone())) }
+        };
+        for (number, site) in self.peers.iter().filter_map(successor).collect::<Vec<_>>() {
+            self.stop_runs(keeper, number);
+            let Some(peer) = self.peers.get_mut(&number) else { continue };
+            peer.site = Some(site);
+            keeper.store_peer(number, Some(peer));
+            self.begin_run(keeper, number);
+        }
     }
 
     /// Returns the session that a row belongs to. If it is missing, creates an ended session, which only deletes its
@@ -303,7 +319,9 @@ impl Sessions {
 /// Returns true if this store must have a peer session with `site`. `None` stands for the home.
 fn is_peer(keeper: &Keeper, site: Option<&SiteName>) -> bool {
     match site {
-        Some(site) => keeper.site().is_none() && keeper.sites.all.contains(site),
+        Some(site) => {
+            keeper.site().is_none() && (keeper.sites.session_stores.contains(site) || keeper.sites.all.contains(site))
+        }
         None => keeper.site().is_some(),
     }
 }

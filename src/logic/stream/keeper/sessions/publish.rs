@@ -1,23 +1,21 @@
-//! Accepts new messages into the MQTT session store: publishes at this broker, and retained messages from other brokers
-//! or protocols.
+//! Accepts new messages into the MQTT session store: publishes at this broker, and retained messages from other
+//! protocols.
 
 use bytes::Bytes;
 use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::replies::Address;
 use glocal_core::jetstream::{ApiError, ErrorKind};
-use glocal_core::mqtt::message::{Message, Provenance, Writer};
+use glocal_core::mqtt::class_of;
+use glocal_core::mqtt::message::{Message, Writer};
 use glocal_core::mqtt::stored::{Enqueued, Publish, StoredReceivers};
-use glocal_core::mqtt::{RETAINED_PREFIX, RETAINED_STREAM, Retained, class_of};
-use serde_json::json;
 
 use super::authors::identity_in;
-use super::clients::{PACKET_ID_BYTES, PacketIdUse, UNCHECKED_PACKET_IDS_MAX, no_memory};
+use super::clients::PacketIdUse;
 use super::entry::Audience;
 use super::fan_out::FanOut;
 use super::stale::{ArrivalPath, with_arrival_path};
 use super::table::{self, Outcome, Source, Value, Write};
 use super::{Number, Sessions};
-use crate::clock::NANOS_PER_MILLI;
 use crate::keeper::{Answer, Keeper, MissingRows, Operation, Progress, StepError, Target, done};
 use crate::rows::Stored;
 
@@ -45,8 +43,7 @@ pub(super) fn queued_answer(to: Address, unretained: Option<ApiError>) -> Answer
 }
 
 impl Sessions {
-    /// Runs one step of a publish at this broker. A store that has just turned itself off accepts it, too, because its
-    /// sessions have ignored the live copy.
+    /// Runs one step of a publish at this broker.
     pub(super) fn publish(
         &mut self,
         keeper: &mut Keeper,
@@ -58,13 +55,13 @@ impl Sessions {
             // An earlier step has accepted the publish.
             accepted.unretained.clone()
         } else {
-            if !self.admit_packet_id(keeper, publish) {
+            if let Err(error) = self.admit_publish(keeper, publish, operation.reply.is_some()) {
                 // This refusal concerns one client, so it must not count as a gap of the whole store.
-                let refusal = keeper.refusal(operation, &no_memory());
+                let refusal = keeper.refusal(operation, &error);
                 keeper.output.answers.extend(refusal);
                 return Ok(Progress::Done(()));
             }
-            done!(self.accept(keeper, publish)?)
+            done!(self.accept(keeper, publish, operation.reply.is_some())?)
         };
         if self.is_behind() {
             keeper.job().put_state(AcceptedPublish { unretained: unretained.clone() });
@@ -82,28 +79,14 @@ impl Sessions {
         Ok(Progress::Done(()))
     }
 
-    /// Returns false if there is no memory for the packet id of a QoS 2 publish, or if the publish would overtake the
-    /// retransmission of one that was refused for this reason.
-    fn admit_packet_id(&mut self, keeper: &mut Keeper, publish: &Publish) -> bool {
-        let Some((open, key)) = publish.packet_id.zip(publish.key.as_ref()) else { return true };
-        let Some((&number, client)) = self.by_key.get(key).and_then(|number| self.clients.get_key_value(number)) else {
-            return true;
-        };
-        if publish.follows_since.is_some() && publish.follows_since <= client.gap_at {
-            return false;
-        }
-        let needs_capacity =
-            client.packet_ids.len() >= UNCHECKED_PACKET_IDS_MAX && client.unreleased(open.id).is_none();
-        if !needs_capacity || self.admit(keeper, client.account, PACKET_ID_BYTES) {
-            return true;
-        }
-        self.clients.entry(number).and_modify(|client| client.gap_at = Some(publish.sent_at));
-        false
-    }
-
     /// Begins the fan-out of a publish, unless it is a duplicate. If the message has the retain flag but cannot be
-    /// retained, returns the reason.
-    fn accept(&mut self, keeper: &mut Keeper, publish: &Publish) -> Result<Progress<Option<ApiError>>, StepError> {
+    /// retained, returns the reason. `is_awaited` is true if the publisher waits for the response.
+    fn accept(
+        &mut self,
+        keeper: &mut Keeper,
+        publish: &Publish,
+        is_awaited: bool,
+    ) -> Result<Progress<Option<ApiError>>, StepError> {
         done!(self.catch_up(keeper)?);
         self.maintenance.slowing_peer = None;
         let source = publish.key.as_ref().and_then(|key| self.by_key.get(key)).copied().unwrap_or(NO_SOURCE);
@@ -129,9 +112,11 @@ impl Sessions {
             EarlierWork::Queued => [Audience::Nobody, Audience::Silent],
             _ => [publish.here, publish.elsewhere].map(Audience::of),
         };
+        // An isolated store queues its retained values, too, in case a path to the home is added.
+        let elsewhere =
+            if elsewhere == Audience::Nobody && keeper.sites.is_isolated { Audience::Silent } else { elsewhere };
         let fan_out = FanOut::new(publish.message.clone(), keeper.clock.ns, here, elsewhere, source);
-        let arrived_at = if publish.is_arrival { Some(publish.sent_at) } else { None };
-        let fan_out = FanOut { arrived_at, ..fan_out };
+        let fan_out = FanOut { may_drop: !is_awaited, ..fan_out };
         let outcome = done!(self.retain(keeper, &fan_out)?);
         if let Some(open) = publish.packet_id {
             let is_refused = matches!(outcome, Outcome::Refused(_));
@@ -203,7 +188,7 @@ impl Sessions {
             Outcome::Stale if fan_out.here.is_value() => return,
             Outcome::Stale => return keeper.count_dropped_in(class(), DropReason::Late, 1),
             // The other stores still get the message as a value, because their previous value is outdated, too.
-            Outcome::Cleared(_) => keeper.count_dropped_in(class(), DropReason::NotRetained, 1),
+            Outcome::Cleared => keeper.count_dropped_in(class(), DropReason::NotRetained, 1),
             Outcome::Refused(_) => {
                 keeper.count_dropped_in(class(), DropReason::NotRetained, 1);
                 // The message still reaches its subscribers, but no other store must retain it.
@@ -228,59 +213,4 @@ impl Sessions {
 /// from the message's own, so that even after a restart a retransmission is not acknowledged without being retained.
 const fn unretained_fingerprint(fingerprint: u64) -> u64 {
     !fingerprint
-}
-
-/// Retains a message for a client at a broker without a session store. Subscribers get the message's live copy directly
-/// from that broker. `sessions` is `None` if this broker has no session store either.
-pub(super) fn retain_for_broker(
-    mut sessions: Option<&mut Sessions>,
-    keeper: &mut Keeper,
-    retained: &Retained<'_>,
-    provenance: Option<Provenance>,
-    operation: &Operation,
-) -> Result<Progress, StepError> {
-    if let Some(sessions) = &mut sessions {
-        done!(sessions.catch_up(keeper)?);
-    }
-    let subject = format!("{RETAINED_PREFIX}{}", retained.name).into();
-    let [headers, payload] = [retained.headers, retained.payload].map(|part| operation.payload.slice_ref(part));
-    // Date the message back by its time on the link.
-    let origin = operation.reply.as_ref().map(|to| to.origin);
-    let delay_ms = match (origin, provenance) {
-        (Some(origin), Some(from)) => keeper.writers.transits.delay_ms(origin, from, keeper.now),
-        _ => 0,
-    };
-    let ns = keeper.clock.ns.saturating_sub(delay_ms.saturating_mul(NANOS_PER_MILLI));
-    let value = Value::of(keeper, &Stored { subject, ns, headers, payload });
-    let message = Message::decode(&value.message).ok_or_else(ApiError::bad_request)?;
-    let agent = operation.permissions.author().name();
-    let written = match provenance {
-        Some(from) => Message { writer: Some(from.writer), is_will: from.is_will, ..message },
-        None => message,
-    };
-    if let Some(sessions) = &mut sessions {
-        sessions.supersede_will(keeper, &written, agent, ns);
-    }
-    let written = with_arrival_path(written, origin.map_or(ArrivalPath::Here, ArrivalPath::Broker));
-    let source = Source::of_client(&written);
-    let outcome = done!(table::write(keeper, Write { message: &written, ns, agent: Some(agent), source })?);
-    match (&outcome, sessions) {
-        (Outcome::Refused(error), _) => return Err(error.clone().into()),
-        (Outcome::Stale, Some(sessions)) => sessions.plan_correction(keeper, message.name, agent),
-        (Outcome::Changed | Outcome::Same | Outcome::Cleared(_), Some(sessions)) => {
-            let signed = table::with_writer_header(&message, agent);
-            sessions.begin_fan_out(keeper, FanOut::new(signed, ns, Audience::Silent, Audience::Silent, NO_SOURCE));
-        }
-        // Without a fan-out, the publish is counted here. An empty payload is a deletion.
-        (Outcome::Changed, None) => keeper.catalog.tenant.published += u64::from(!message.payload.is_empty()),
-        (Outcome::Stale | Outcome::Same | Outcome::Cleared(_), None) => {}
-    }
-    if let Outcome::Cleared(error) = outcome {
-        // The client's broker counts the drop.
-        let refusal = keeper.refusal(operation, &error);
-        keeper.output.answers.extend(refusal);
-        return Ok(Progress::Done(()));
-    }
-    keeper.answer(operation, json!({ "stream": RETAINED_STREAM, "seq": 0 }).to_string().into());
-    Ok(Progress::Done(()))
 }

@@ -322,7 +322,7 @@ impl Sessions {
         let mut interests = Vec::new();
         for (filter, holders) in &mut self.filters.all {
             let local = holders.local_want();
-            if keeper.sites.all.is_empty() && holders.own.want == DemandLevel::Nothing {
+            if !keeper.sites.has_peers() && holders.own.want == DemandLevel::Nothing {
                 // Without sites, this demand has no row.
                 holders.own.want = local;
                 holders.own.payer = holders.subscriber().unwrap_or(AccountId::NOBODY);

@@ -24,10 +24,12 @@ use super::{Number, Sessions};
 use crate::codec::{Read, Write as _};
 use crate::keeper::bounds::ledger::AccountId;
 use crate::keeper::{Keeper, MissingRows, Progress, done};
-use crate::limits::{MQTT_PAGE_BYTES, MQTT_STEP_ITEMS_MAX, MQTT_VALUES_WAIT_MS_MAX};
+use crate::limits::{MQTT_STEP_ITEMS_MAX, MQTT_VALUES_WAIT_MS_MAX};
 
 /// Maximum number of scans whose positions are stored in a queue's row. Each commit of the queue writes them.
 const MQTT_STORED_SCANS_MAX: usize = 16;
+/// Size at which a group of a scan's entries is full, in bytes.
+const GROUP_BYTES_MAX: u64 = 64 * 1024;
 
 /// A group of values for a site takes at most the limit of all queues, divided by this number.
 const GROUPS_IN_QUEUES_MIN: u64 = 16;
@@ -150,9 +152,8 @@ impl ScanPacing {
     pub(super) fn add(&mut self, bytes: usize, next: u64, group_bytes: u64) {
         self.entries += 1;
         self.bytes += bytes;
-        let page_bytes = MQTT_PAGE_BYTES as u64;
-        if self.entries >= GROUP_ENTRIES_MAX || self.bytes as u64 >= group_bytes.min(page_bytes) {
-            *self = Self { resume_seq: next, awaits_confirmation: group_bytes < page_bytes, ..Self::default() };
+        if self.entries >= GROUP_ENTRIES_MAX || self.bytes as u64 >= group_bytes.min(GROUP_BYTES_MAX) {
+            *self = Self { resume_seq: next, awaits_confirmation: group_bytes < GROUP_BYTES_MAX, ..Self::default() };
         }
     }
 }
@@ -335,15 +336,10 @@ impl Sessions {
                 audience: Audience::Value,
                 is_own: false,
             };
-            // `offer` sends the entry to a connected client at once, so `scanned_until` must be raised first.
-            self.clients.entry(number).and_modify(|client| client.scanned_until = u64::MAX);
             self.offer(keeper, number, &[id], offer);
         }
         self.limit_queues(keeper);
         let next = self.queues.get(number).map_or(0, |queue| queue.next);
-        if let Some(client) = self.clients.get_mut(&number) {
-            client.scanned_until = next;
-        }
         let is_for_site = self.peers.contains_key(&number);
         let group_bytes = if is_for_site { self.queues_bytes_max(keeper) / GROUPS_IN_QUEUES_MIN } else { u64::MAX };
         if let Some(scans) = self.scans.get_mut(&number) {

@@ -14,17 +14,14 @@
 //! Subscribers get a stale message, because it was acknowledged to its publisher, and then get the current value again.
 //! A stale will is dropped.
 
-use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::message::{Message, Writer};
 
-use super::debts::{Debt, Duty, Slot};
 use super::entry::Audience;
 use super::fan_out::FanOut;
 use super::table::{Value, Write, writer_of};
 use super::{Number, Sessions};
 use crate::clock::NANOS_PER_MILLI;
 use crate::keeper::Keeper;
-use crate::limits::MQTT_STALE_REPEAT_MS;
 use crate::rows::Stored;
 
 /// Age up to which a retained message proves that its connection is still open, in milliseconds. An older message was
@@ -34,10 +31,10 @@ const MQTT_FRESH_MS_MAX: u64 = 1_000;
 /// Number of low bits that the table keeps of a connection's number. The high bits encode its [`ArrivalPath`].
 const CONNECTION_BITS: u32 = 16;
 
-/// Number of bits of a path's tag that encode its kind. The bits above hold the number of the peer or broker.
+/// Number of bits of a path's tag that encode its kind. The bits above hold the number of the peer.
 const KIND_BITS: u32 = 2;
 const PEER_KIND: u32 = 1;
-const BROKER_KIND: u32 = 2;
+
 /// Path by which a message has reached this store.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ArrivalPath {
@@ -45,8 +42,6 @@ pub(super) enum ArrivalPath {
     Here,
     /// The queue of the peer session with this number.
     Peer(Number),
-    /// A request from the broker with this index.
-    Broker(BrokerIndex),
 }
 
 /// Returns a message whose connection number includes the arrival path, as the table stores it.
@@ -54,7 +49,6 @@ pub(super) fn with_arrival_path(message: Message<'_>, path: ArrivalPath) -> Mess
     let tag = match path {
         ArrivalPath::Here => 0,
         ArrivalPath::Peer(number) => (number << KIND_BITS) | PEER_KIND,
-        ArrivalPath::Broker(broker) => (broker.0 << KIND_BITS) | BROKER_KIND,
     };
     // A value without a connection has nothing to compare.
     let Some(writer) = message.writer.filter(|writer| *writer != Writer::default()) else { return message };
@@ -91,15 +85,5 @@ impl Sessions {
         if let Some(Value { message, ns, .. }) = value {
             self.begin_fan_out(keeper, FanOut::new(message, ns, Audience::Value, Audience::Value, source));
         }
-    }
-
-    /// Schedules another delivery of the current value after a stale message from a broker without a store. The delay
-    /// is needed because the message's live copy is still in transit to subscribers.
-    pub(super) fn plan_correction(&mut self, keeper: &mut Keeper, name: &str, agent: &str) {
-        let topic = Message { name, ..Message::default() };
-        // The sites' tables have not changed, so their subscribers get the value only if it is sent as a new message.
-        let fan_out = FanOut::new(topic.encode().into(), keeper.clock.ns, Audience::Value, Audience::All, 0);
-        let debt = Debt::new(Duty::Correct, Slot::of_correction(keeper, &topic), agent, &fan_out);
-        self.add_debt(keeper, debt, keeper.now.plus_millis(MQTT_STALE_REPEAT_MS));
     }
 }

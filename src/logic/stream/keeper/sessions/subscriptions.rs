@@ -7,7 +7,7 @@ use glocal_core::name::RawFilter;
 use super::entry::{DemandLevel, Item, WantChange};
 use super::filters::{Holders, OwnDemand, Summary, filter_bytes};
 use super::{Number, Sessions};
-use crate::keeper::bounds::ledger::Resource;
+use crate::keeper::bounds::ledger::{AccountId, Resource};
 use crate::keeper::{Keeper, Progress};
 use crate::limits::{MQTT_STEP_ITEMS_MAX, MQTT_STORED_FILTER_BYTES};
 
@@ -48,7 +48,6 @@ impl Sessions {
             }
             if *needs_retained {
                 self.begin_paid_scan(keeper, (number, account), id, &subscription.filters);
-                self.newcomers.add((number, id), keeper.now);
             }
         }
         if progress == Progress::Done(())
@@ -111,10 +110,7 @@ impl Sessions {
         let account = client.account;
         let old = match new {
             Some(new) => client.subscriptions.insert(id, Box::new(new.clone())),
-            None => {
-                self.newcomers.remove((number, id));
-                client.subscriptions.remove(&id)
-            }
+            None => client.subscriptions.remove(&id),
         };
         let old = old.as_deref();
         if is_persistent && (old.is_some() || new.is_some()) {
@@ -170,7 +166,7 @@ impl Sessions {
             self.filters.unused.replace(before.own.unused(filter), after.own.unused(filter));
             // Without sites, the demand is not stored: no peer has an announcement that a restart would have to
             // withdraw.
-            if !keeper.sites.all.is_empty() {
+            if keeper.sites.has_peers() {
                 keeper.store_own(filter, after.own);
             }
         }
@@ -194,7 +190,11 @@ impl Sessions {
             let change = after.change_for(peer, filter, needs_values);
             // A withdrawal names the demand's last payer, which then counts as the entry's author in the queue.
             let payer = if change.want == DemandLevel::Nothing { before.payer_toward(peer) } else { change.payer };
-            self.append_item(keeper, peer, Item::Want(WantChange { payer, ..change }));
+            if self.is_full_for(keeper, peer, filter.as_str().len(), || payer.unwrap_or(AccountId::NOBODY)) {
+                self.peers.entry(peer).and_modify(|peer| peer.needs_check = true);
+            } else {
+                self.append_item(keeper, peer, Item::Want(WantChange { payer, ..change }));
+            }
         }
     }
 }

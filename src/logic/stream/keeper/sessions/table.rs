@@ -78,7 +78,7 @@ pub(super) enum Outcome {
     /// A later connection of the message's client has retained the current value, see [`super::stale`].
     Stale,
     /// The value does not fit and cannot be refused, so its topic has no value at this store any more.
-    Cleared(ApiError),
+    Cleared,
     Refused(ApiError),
 }
 
@@ -247,7 +247,7 @@ fn try_write(keeper: &mut Keeper, write: Write<'_>) -> Result<Progress<Outcome>,
             if let Some(old) = old {
                 keeper.remove(stream, old.seq)?;
             }
-            return Ok(Progress::Done(Outcome::Cleared(error)));
+            return Ok(Progress::Done(Outcome::Cleared));
         }
         Err(error) => return Err(error),
     };
@@ -307,12 +307,6 @@ pub(super) fn import(keeper: &mut Keeper, exported: &Stored) -> Result<Progress,
 pub(super) fn remove(keeper: &mut Keeper, entry: &Entry) -> Result<(), MissingRows> {
     let Some(stream) = table_stream(keeper) else { return Ok(()) };
     ignore_refusal(keeper.remove(stream, entry.seq)).map(drop)
-}
-
-/// Returns a value with its agent in the header, so that other stores charge the same account.
-pub(super) fn with_writer_header(value: &Message<'_>, agent: &str) -> Bytes {
-    let headers = rewrite_headers(value.headers, &[(WRITER_HEADER, &writer_header(agent, value.writer, 0))], &[]);
-    Message { headers: &headers, ..*value }.encode().into()
 }
 
 /// Returns the value of [`WRITER_HEADER`] for a message that was published at the time `ns`.

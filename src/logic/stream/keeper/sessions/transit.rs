@@ -5,10 +5,6 @@
 //! that time and the arrival time means nothing by itself. But the difference is smallest for a message that was not
 //! delayed, and any excess over this minimum is a delay. The base latency of the link remains unknown.
 
-use std::collections::BTreeMap;
-
-use glocal_core::mesh::routes::BrokerIndex;
-use glocal_core::mqtt::message::Provenance;
 use glocal_core::time::Time;
 
 /// Longest delay on a link that counts as jitter or clock drift, in milliseconds.
@@ -25,10 +21,6 @@ pub(super) struct Transit {
     late_since: Option<Time>,
 }
 
-/// Estimates for the brokers without a session store, each with its incarnation.
-#[derive(Debug, Default)]
-pub(in crate::keeper) struct Transits(BTreeMap<BrokerIndex, (u64, Transit)>);
-
 impl Transit {
     /// Records a message that arrives now, and returns its delay in milliseconds.
     pub(super) fn delay_ms(&mut self, sent_ms: u64, now: Time) -> u64 {
@@ -43,17 +35,6 @@ impl Transit {
             return 0;
         }
         delay_ms
-    }
-}
-
-impl Transits {
-    /// Calls [`Transit::delay_ms`] for a broker. A restart of the broker resets its estimate.
-    pub(super) fn delay_ms(&mut self, broker: BrokerIndex, from: Provenance, now: Time) -> u64 {
-        let (incarnation, transit) = self.0.entry(broker).or_default();
-        if std::mem::replace(incarnation, from.incarnation) != from.incarnation {
-            *transit = Transit::default();
-        }
-        transit.delay_ms(from.sent_ms, now)
     }
 }
 

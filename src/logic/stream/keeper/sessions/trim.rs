@@ -4,6 +4,8 @@
 //!   a common level. Within each of these accounts, the longest queues shrink to a common level.
 //! - **Within a queue, the largest authors lose** their oldest entries, see [`Authors::is_large`].
 //!
+//! A site's queue for the home is not trimmed, see [`super::admission`].
+//!
 //! Entries in flight are never dropped. Entries that were sent to an earlier connection count only towards the limit of
 //! all queues.
 
@@ -32,7 +34,7 @@ const TOTAL_MARGIN_DIVISOR: u64 = 32;
 const BACKLOG_MARGIN_DIVISOR: u64 = 256;
 /// Work of reading one entry, in visits (see `Cache::visit`).
 const ENTRY_VISITS: usize = 8;
-/// Index of the last pass over a queue that spares last values. Only the home makes one more pass.
+/// Index of the last pass over a queue that spares last values. A peer's queue gets one more pass.
 const LAST_SPARING_PASS: u8 = 1;
 /// Size to which one queue must shrink.
 #[derive(Clone, Copy, Debug)]
@@ -82,10 +84,19 @@ impl Sessions {
         percent_of(keeper.quota.bytes, self.terms.queues_percent)
     }
 
+    /// Returns the total size of the queues that may be trimmed, and its limit, in bytes.
+    fn trimmable_bytes(&self, keeper: &Keeper) -> (u64, u64) {
+        let for_home = self.home_queue(keeper).and_then(|home| self.queues.get(home));
+        let spared_bytes = for_home.map_or(0, |queue| queue.size.bytes);
+        let bytes_max = self.queues_bytes_max(keeper);
+        let total_bytes = keeper.ledger.total(Resource::Queued);
+        (total_bytes.saturating_sub(spared_bytes), bytes_max - spared_bytes.min(bytes_max / 2))
+    }
+
     /// Returns the total size to which the queues are trimmed. It is below the limit, so that many messages can arrive
     /// before the next trim.
     fn trimmed_bytes(&self, keeper: &Keeper) -> u64 {
-        let bytes_max = self.queues_bytes_max(keeper);
+        let (_, bytes_max) = self.trimmable_bytes(keeper);
         bytes_max - bytes_max / TOTAL_MARGIN_DIVISOR
     }
 
@@ -104,8 +115,7 @@ impl Sessions {
 
     /// Plans to trim the queues if together they exceed their part of the quota.
     pub(super) fn limit_queues(&mut self, keeper: &mut Keeper) {
-        let total_bytes = keeper.ledger.total(Resource::Queued);
-        let bytes_max = self.queues_bytes_max(keeper);
+        let (total_bytes, bytes_max) = self.trimmable_bytes(keeper);
         let trimmed_bytes = self.trimmed_bytes(keeper);
         if total_bytes <= bytes_max {
             self.trimming.tolerated_bytes = 0;
@@ -125,12 +135,14 @@ impl Sessions {
     /// Plans to shrink all queues to a total of `target_bytes`, at the expense of the largest accounts.
     fn plan_fair_trim(&mut self, keeper: &mut Keeper, target_bytes: u64) {
         keeper.cache.visit(keeper.ledger.accounts().len() + self.queues.all().len());
-        let sizes = keeper.ledger.accounts().map(|(_, account)| account.held(Resource::Queued));
+        let spared = self.home_queue(keeper).map(|home| self.account_of(home));
+        let accounts = keeper.ledger.accounts().filter(|(id, _)| Some(*id) != spared);
+        let sizes = accounts.map(|(_, account)| account.held(Resource::Queued));
         let level_bytes = fair_level(sizes.collect(), target_bytes);
         self.trimming.level_bytes = level_bytes;
 
         let mut large_accounts: BTreeMap<AccountId, Vec<(Number, &Queue)>> = BTreeMap::new();
-        for (number, queue) in self.queues.all() {
+        for (number, queue) in self.queues.all().filter(|(_, queue)| Some(queue.account) != spared) {
             if queue.size.bytes > 0 && keeper.ledger.held(queue.account, Resource::Queued) > level_bytes {
                 large_accounts.entry(queue.account).or_default().push((number, queue));
             }
@@ -181,8 +193,8 @@ impl Sessions {
 
         let Some(found) = found else {
             // An author that was spared may have grown since, so the queue gets a second pass. The home drops last
-            // values only in a third pass. A site never drops them, because the home would miss these writes.
-            let may_drop_values = peer.is_some() && keeper.site().is_none();
+            // values only in a third pass.
+            let may_drop_values = peer.is_some();
             let last_pass = LAST_SPARING_PASS + u8::from(may_drop_values);
             authors.spared_until = 0;
             authors.drops_values = may_drop_values && plan.passes == LAST_SPARING_PASS;
@@ -214,7 +226,7 @@ impl Sessions {
 
         let exceeds_share = queue.size.bytes > plan.bytes
             && keeper.ledger.held(queue.account, Resource::Queued) > self.trimming.level_bytes
-            && keeper.ledger.total(Resource::Queued) > self.trimmed_bytes(keeper);
+            && self.trimmable_bytes(keeper).0 > self.trimmed_bytes(keeper);
         if !exceeds_share {
             return None;
         }

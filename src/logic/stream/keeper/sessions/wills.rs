@@ -193,14 +193,10 @@ impl Sessions {
         let source = debt.will_of.as_ref().and_then(|(key, _)| self.by_key.get(key)).copied().unwrap_or(NO_SOURCE);
         let fan_out = debt.fan_out(source);
 
-        // A correction and a retry both depend on the topic's current value.
+        // A retry depends on the topic's current value.
         if debt.duty != Duty::Publish {
             let Some(read) = ignore_refusal(Value::read(keeper, message.name))? else { return Ok(COMPLETE) };
             let value = done!(read);
-            if debt.duty == Duty::Correct {
-                self.begin_fan_out(keeper, FanOut { message: value.message, ns: value.ns, ..fan_out });
-                return Ok(COMPLETE);
-            }
             // A topic without a value reports the current time, so the debt is dropped in that case, too.
             if value.ns >= debt.ns {
                 return Ok(COMPLETE);

@@ -75,10 +75,6 @@ pub(super) struct Device {
     pub(super) was_present: bool,
     /// Names and payloads that the client has passed to its application.
     pub(super) received: Vec<(String, String)>,
-    /// Number of its deliveries that were marked as read for a new subscription.
-    pub(super) initial_values: usize,
-    /// Retained values that the store has offered outside the queue.
-    pub(super) offered: Vec<(String, String)>,
     /// Packet ids of deliveries with QoS 2 that are not released.
     pub(super) held: BTreeSet<u16>,
     /// Answers that the connection has not sent yet.
@@ -131,20 +127,15 @@ impl Device {
                 self.was_present = opened.is_present;
                 opened.releasing.into_iter().for_each(|id| self.complete(id));
             }
-            Event::Declined | Event::Detached => self.lose_connection(),
+            Event::Detached => self.lose_connection(),
             Event::Subscribed(refused) => self.refused += refused.len(),
             Event::Delivery(delivery) => self.receive(&delivery),
-            Event::Value(value) => {
-                let message = Message::decode(&value.message).unwrap();
-                self.offered.push((message.name.into(), String::from_utf8_lossy(message.payload).into()));
-            }
             Event::Received(id) => self.complete(id),
             Event::Released(id) => _ = self.unreleased.take_if(|own| *own == id),
         }
     }
 
-    fn receive(&mut self, Delivery { seq, qos, message, is_initial, .. }: &Delivery) {
-        self.initial_values += usize::from(*is_initial);
+    fn receive(&mut self, Delivery { seq, qos, message, .. }: &Delivery) {
         let message = Message::decode(message).unwrap();
         if *qos < 2 || self.held.insert(packet_id(*seq)) {
             self.received.push((message.name.to_owned(), String::from_utf8(message.payload.to_vec()).unwrap()));
@@ -191,7 +182,7 @@ impl Devices {
         devices
     }
 
-    /// Returns stores whose plan has no stored sessions.
+    /// Returns stores without sessions, as release 0.11.0 can run them.
     pub(super) fn without_sessions(is_cold: bool) -> Self {
         let stores = Stores::new(is_cold);
         Self { stores, all: Vec::new(), checks: Arc::default(), dropped: Vec::new(), ended: None, answer: None }
@@ -200,8 +191,7 @@ impl Devices {
     /// Turns stored sessions on at a store that has not run yet, or that restarts next.
     pub(super) fn store_sessions(&mut self, store: usize, terms: MqttTerms) {
         let home = &mut self.stores.homes[store];
-        home.mqtt = Some(terms);
-        home.keeper.set_mqtt(home.mqtt);
+        home.set_mqtt(Some(terms));
         home.keeper.set_permissions(Arc::clone(&self.checks) as Arc<dyn Permissions>);
         home.run(None);
     }
@@ -244,7 +234,6 @@ impl Devices {
             is_clean: device.expiry_seconds == 0,
             expiry_seconds: device.expiry_seconds,
             will: will.map(|will| Will { message: will.encode().into(), delay_seconds: 0 }),
-            live_until: Time::IMMEDIATELY,
         };
         self.request(number, Request::Open(attachment, open));
     }
@@ -285,7 +274,6 @@ impl Devices {
                 fingerprint: fnv1a(payload.bytes()),
                 is_duplicate: device.is_repeating,
             }),
-            is_arrival: false,
             sent_at: device.waits_since.unwrap_or(self.stores.homes[device.store].now().time),
             follows_since: None,
         };

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use glocal_core::access::bundle::Extent;
-use glocal_core::mqtt::{PAGE_REQUEST, PageRequest, RETAIN_REQUEST, Retained, UnreadRange, filter_for_rules};
+use glocal_core::mqtt::filter_for_rules;
 use glocal_core::sender;
 
 use super::stores::{HOME, PLANT, Stores, origin};
@@ -368,30 +368,16 @@ fn no_answer_to_an_increment_depends_on_a_sum_that_its_sender_may_not_read() {
 
 #[test]
 fn no_answer_tells_whether_a_denied_name_is_retained() {
-    let send = |home: &mut Home, subject: &str, payload: Vec<u8>| {
-        let reply = Some(Address { inbox: Arc::from("_INBOX.test"), origin: BrokerIndex(1), token: 2 });
-        let permissions = Arc::clone(&home.permissions);
-        let operation = Operation {
-            subject: subject.into(),
-            headers: Bytes::new(),
-            payload: payload.into(),
-            reply,
-            permissions,
-            mqtt: None,
-        };
-        home.run(Some(&operation)).remove(0).payload
-    };
     let answers_with = |name: &str| {
         let rules = Rules::new("*.retained.secret", "");
         let mut home = rules.home();
-        let mut request = Vec::new();
-        Retained { name, headers: b"", payload: b"x", age_seconds: 0 }.encode_into(&mut request);
-        send(&mut home, RETAIN_REQUEST, request);
+        home.set_mqtt(Some(MqttTerms::default()));
+        assert!(home.retain("press", name, "", "x"));
         rules.as_eve(&mut home, |home| {
             let condition = "Nats-Expected-Last-Subject-Sequence: 0\r\nNats-Expected-Last-Subject-Sequence-Subject: *.retained.secret";
             let refusal = home.publish_with("$MQTT.retained.mine.a", condition, "x");
             assert_eq!(refusal["error"]["code"], 403);
-            send(home, PAGE_REQUEST, PageRequest { unread: UnreadRange { first: 0, last: u64::MAX }, filters: "secret" }.encode())
+            refusal
         })
     };
     assert_eq!(answers_with("secret"), answers_with("other"));

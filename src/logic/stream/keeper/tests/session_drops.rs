@@ -54,7 +54,6 @@ fn a_store_that_cannot_work_owes_no_message_with_qos_0() {
             elsewhere: StoredReceivers::All,
             key: None,
             packet_id: None,
-            is_arrival: false,
             sent_at: Time::default(),
             follows_since: None,
         });

@@ -1,7 +1,6 @@
 //! Stored MQTT sessions and peer sessions, one accident at a time.
 
 use glocal_core::count::Drop as DropReason;
-use glocal_core::limits::MQTT_OVERLAP_MS;
 
 use super::devices::{Devices, Packet};
 use super::stores::{HOME, MILL, PLANT};
@@ -38,7 +37,7 @@ fn a_site_asks_again_soon_while_its_home_has_no_stored_sessions() {
     devices.store_sessions(PLANT, MqttTerms::default());
     devices.pass(200_000);
     let before = devices.stores.carried;
-    devices.pass(MQTT_OVERLAP_MS);
+    devices.pass(30_000);
     // Each request has its refusal.
     assert!((6..=14).contains(&(devices.stores.carried - before)), "{}", devices.stores.carried - before);
 }
@@ -149,26 +148,6 @@ fn unanswered_deliveries_take_no_room_from_new_messages() {
 }
 
 #[test]
-fn sites_get_the_retained_values_that_have_changed_while_the_sessions_were_off() {
-    let mut devices = devices();
-    devices.add_subscriber("viewer", PLANT, "state.>", 1);
-    let writer = devices.add("writer", HOME);
-    devices.retain(writer, "state.speed", "old");
-    devices.retain(writer, "state.alarm", "old");
-    devices.pass(500);
-    let switch = |devices: &mut Devices, terms| {
-        devices.stores.homes.iter_mut().for_each(|home| home.mqtt = terms);
-        (0..3).for_each(|store| devices.kill(store));
-        devices.pass(3000);
-    };
-    switch(&mut devices, None);
-    devices.stores.ask(HOME, "STREAM.PURGE.MQTT_retained", &json!({ "filter": "$MQTT.retained.state.alarm" }));
-    assert_eq!(devices.table(PLANT).len(), 2);
-    switch(&mut devices, Some(MqttTerms::default()));
-    assert_eq!((devices.table(PLANT), devices.table(HOME).len()), (devices.table(HOME), 1));
-}
-
-#[test]
 fn one_long_queue_does_not_take_the_room_of_a_short_one() {
     let mut devices = devices();
     devices.stores.homes[HOME].keeper.quota.bytes = 40_000;
@@ -199,7 +178,7 @@ fn a_revocation_ends_the_sessions_and_the_waiting_messages_of_its_client() {
     devices.publish(honest, "orders.a", "true");
 
     devices.checks.revoked.lock().unwrap().insert("thief");
-    devices.stores.homes.iter_mut().for_each(|home| _ = home.keeper.set_mqtt(home.mqtt));
+    devices.stores.homes.iter_mut().for_each(|home| home.set_mqtt(home.mqtt));
     devices.cut(None);
     devices.pass(1000);
     devices.connect(reader);
@@ -385,7 +364,7 @@ fn the_queue_of_a_site_ends_when_the_site_leaves_the_plan() {
     devices.publish(office, "orders", "1 2");
     assert_eq!(devices.queued(HOME), 2);
     devices.stores.set_sites(&[MILL]);
-    devices.stores.homes.iter_mut().for_each(|home| _ = home.keeper.set_mqtt(home.mqtt));
+    devices.stores.homes.iter_mut().for_each(|home| home.set_mqtt(home.mqtt));
     devices.pass(100);
     assert_eq!((devices.queued(HOME), devices.dropped(DropReason::Gone)), (0, 2));
 }
@@ -426,7 +405,7 @@ fn a_damaged_row_of_a_session_does_not_close_the_tenant() {
 }
 
 #[test]
-fn a_new_site_stores_before_its_first_contact_and_after_its_home_has_turned_sessions_off() {
+fn a_new_site_stores_before_its_first_contact() {
     let mut devices = devices();
     devices.cut(Some(PLANT));
     devices.stores.restart(PLANT, Some(&BTreeMap::new()));
@@ -435,21 +414,6 @@ fn a_new_site_stores_before_its_first_contact_and_after_its_home_has_turned_sess
     devices.cut(None);
     devices.pass(6000);
     assert_eq!(devices.table(HOME)["state.valve"], "open");
-
-    devices.stores.homes[HOME].mqtt = None;
-    devices.kill(HOME);
-    devices.stores.restart(MILL, Some(&BTreeMap::new()));
-    devices.pass(6000);
-    for site in [PLANT, MILL] {
-        let reader = devices.add_subscriber("reader", site, "orders.>", 1);
-        let writer = devices.add("writer", site);
-        devices.disconnect(reader);
-        devices.publish(writer, "orders.a", "1");
-        devices.kill(site);
-        devices.connect(reader);
-        devices.pass(100);
-        assert_eq!(devices.words(reader), "1");
-    }
 }
 
 #[test]

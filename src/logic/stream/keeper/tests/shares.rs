@@ -130,26 +130,42 @@ fn an_order_that_exceeds_the_queues_a_little_reaches_most_sleeping_devices() {
 fn a_full_queue_drops_the_flood_and_keeps_the_other_authors() {
     let few = MqttTerms { backlog_messages: 40, ..MqttTerms::default() };
     let small = MqttTerms { backlog_bytes: 20_000, ..MqttTerms::default() };
-    for (terms, at) in [(few, HOME), (small, HOME), (MqttTerms::default(), HOME), (MqttTerms::default(), PLANT)] {
+    for terms in [few, small, MqttTerms::default()] {
         let mut devices = small_stores(terms);
         let server = devices.add_subscriber("server", HOME, "readings.*", 1);
-        let [press, greedy] = ["press", "greedy"].map(|name| devices.add(name, at));
+        let [press, greedy] = ["press", "greedy"].map(|name| devices.add(name, HOME));
         devices.disconnect(server);
-        devices.cut(Some(PLANT));
         for round in ["1 2", "3", "4 5"] {
             devices.publish(press, "readings.press", round);
             devices.flood(greedy, "readings.greedy", 60, 1000);
             // A start forgets the authors.
-            devices.kill(at);
+            devices.kill(HOME);
         }
-        devices.cut(None);
         devices.pass(3000);
         devices.connect(server);
         devices.pass(100);
-        assert_eq!(devices.words_of(server, "readings.press"), "1 2 3 4 5", "{terms:?} at {at}");
+        assert_eq!(devices.words_of(server, "readings.press"), "1 2 3 4 5", "{terms:?}");
         let lost = devices.dropped(DropReason::ParkedFull);
         assert_eq!((devices.all[server].received.len() as u64 + lost, lost > 0), (185, true));
     }
+}
+
+#[test]
+fn a_full_queue_for_the_home_refuses_the_flood_and_loses_nothing() {
+    let mut devices = small_stores(MqttTerms::default());
+    let server = devices.add_subscriber("server", HOME, "readings.*", 1);
+    let [press, greedy] = ["press", "greedy"].map(|name| devices.add(name, PLANT));
+    devices.cut(Some(PLANT));
+    let payload = "x".repeat(1000);
+    let packet = Packet { name: "readings.greedy", payload: &payload, qos: 1, ..Packet::default() };
+    let accepted = (0..180).filter(|_| devices.send(greedy, packet)["error"].is_null()).count();
+    assert!((50..100).contains(&accepted), "{accepted}");
+    devices.publish(press, "readings.press", "1 2 3");
+    devices.kill(PLANT);
+    devices.cut(None);
+    devices.pass(8000);
+    assert_eq!(devices.words_of(server, "readings.press"), "1 2 3");
+    assert_eq!((devices.all[server].received.len(), devices.lost()), (accepted + 3, 0));
 }
 
 #[test]

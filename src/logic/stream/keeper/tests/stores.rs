@@ -190,7 +190,7 @@ impl Stores {
                 all: sites.iter().filter_map(|one| site(*one)).collect(),
                 confinement: self.confinement.clone().filter(|_| index == HOME),
                 brokers: self.brokers.clone(),
-                certified_from: None,
+                ..Sites::default()
             });
         }
     }

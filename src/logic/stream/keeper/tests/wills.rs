@@ -2,14 +2,12 @@
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::MQTT_STORE_RETRY_MS;
-use glocal_core::mqtt::message::{Message, Provenance, Writer};
+use glocal_core::mqtt::message::{Message, Writer};
 use glocal_core::mqtt::stored::{Publish, Request, StoredReceivers};
-use glocal_core::mqtt::{RETAIN_REQUEST, Retained};
 
 use super::devices::Devices;
 use super::stores::{HOME, MILL, PLANT, ThinLink};
 use super::*;
-use crate::limits::MQTT_STALE_REPEAT_MS;
 
 const TOPIC: &str = "status.press";
 
@@ -59,7 +57,6 @@ impl Devices {
             elsewhere: takers,
             key: Some(device.name.into()),
             packet_id: None,
-            is_arrival: false,
             sent_at: self.stores.homes[device.store].now().time,
             follows_since: None,
         }
@@ -81,26 +78,6 @@ impl Devices {
     fn lose(&mut self, connection: Connection) {
         self.disconnect(connection.device);
         self.request(connection.device, self.will(connection, StoredReceivers::All));
-        self.pass(100);
-    }
-
-    /// Sends the request of a broker without a store, which has left at `sent_ms`. The payload `offline` is a will.
-    fn say_at_broker(&mut self, (connection, began_ms): (u32, u64), sent_ms: u64, payload: &str) {
-        let mut request = Vec::new();
-        Retained { name: TOPIC, headers: b"", payload: payload.as_bytes(), age_seconds: 0 }.encode_into(&mut request);
-        let writer = Writer { client: 1, connection, age_ms: sent_ms - began_ms };
-        Provenance { writer, incarnation: 1, sent_ms: sent_ms + 555_000, is_will: payload == "offline" }
-            .encode_into(&mut request);
-        let operation = Operation {
-            subject: RETAIN_REQUEST.into(),
-            headers: Bytes::new(),
-            payload: request.into(),
-            reply: Some(Address { inbox: "$MQTT.answer.r0".into(), origin: BrokerIndex(1), token: 2 }),
-            permissions: Arc::new(Narrow { name: "press", filter: ">", others: ">" }),
-            mqtt: None,
-        };
-        let answers = self.stores.homes[HOME].run(Some(&operation));
-        self.stores.carry(HOME, answers);
         self.pass(100);
     }
 
@@ -208,12 +185,9 @@ fn a_connection_does_not_repeat_the_will_that_its_store_has_published() {
 
 #[test]
 fn an_owed_will_never_hides_that_its_client_has_returned() {
-    for (says, is_direct, drops, wanted) in [
-        (None, false, false, "offline"),
-        (Some("back"), false, false, "back"),
-        (Some("back"), true, false, "back"),
-        (Some("back"), false, true, "offline"),
-    ] {
+    for (says, drops, wanted) in
+        [(None, false, "offline"), (Some("back"), false, "back"), (Some("back"), true, "offline")]
+    {
         for is_stored in [true, false] {
             let (mut devices, viewers) = Devices::watched();
             let first = devices.begin(HOME, true);
@@ -222,11 +196,8 @@ fn an_owed_will_never_hides_that_its_client_has_returned() {
             devices.lose(first);
             let second = devices.begin(HOME, is_stored);
             assert!(devices.all[second.device].is_connected());
-            let now_ms = devices.stores.homes[HOME].millis;
-            match says {
-                Some(payload) if is_direct => devices.say_at_broker((second.number, second.began_ms), now_ms, payload),
-                Some(payload) => devices.say(second, payload),
-                None => {}
+            if let Some(payload) = says {
+                devices.say(second, payload);
             }
             if drops {
                 devices.lose(second);
@@ -252,23 +223,16 @@ fn an_owed_will_precedes_the_first_message_that_finds_room() {
 
 #[test]
 fn a_will_that_does_not_fit_deletes_the_outdated_value() {
-    for is_at_store in [true, false] {
-        let (mut devices, viewers) = Devices::watched();
-        let press = devices.begin(HOME, false);
-        devices.say(press, "online");
-        devices.keeper(HOME).quota.bytes = 100;
-        if is_at_store {
-            devices.lose(press);
-            assert_eq!(
-                (devices.words(viewers[HOME]).as_str(), devices.dropped(DropReason::NotRetained)),
-                ("online offline", 1)
-            );
-        } else {
-            let now_ms = devices.stores.homes[HOME].millis;
-            devices.say_at_broker((99, now_ms), now_ms, "offline");
-        }
-        assert_eq!(devices.table(HOME).len(), 0);
-    }
+    let (mut devices, viewers) = Devices::watched();
+    let press = devices.begin(HOME, false);
+    devices.say(press, "online");
+    devices.keeper(HOME).quota.bytes = 100;
+    devices.lose(press);
+    assert_eq!(
+        (devices.words(viewers[HOME]).as_str(), devices.dropped(DropReason::NotRetained)),
+        ("online offline", 1)
+    );
+    assert_eq!(devices.table(HOME).len(), 0);
 }
 
 #[test]
@@ -387,54 +351,4 @@ fn connections_at_one_site_keep_their_order_whatever_their_ages_say() {
     devices.lose(second);
     devices.pass(1000);
     devices.assert_state(viewers, "offline");
-}
-
-#[test]
-fn a_late_request_of_a_broker_without_a_store_changes_nothing_and_the_value_is_repeated() {
-    let (mut devices, viewers) = Devices::watched();
-    let began_ms = devices.stores.homes[HOME].millis;
-    devices.say_at_broker((5, began_ms), began_ms, "early");
-    devices.pass(500);
-    let second = devices.begin(HOME, true);
-    devices.say(second, "online");
-    devices.pass(5000);
-    devices.say_at_broker((5, began_ms), began_ms + 300, "offline");
-    assert_eq!(devices.table(HOME)[TOPIC], "online");
-    devices.pass(MQTT_STALE_REPEAT_MS + 500);
-    devices.assert_state(viewers, "online");
-    assert_eq!(viewers.map(|viewer| devices.words(viewer)), ["online online"; 3], "it follows the live copy");
-}
-
-#[test]
-fn a_prompt_will_from_a_broker_without_a_store_does_not_replace_a_later_connection() {
-    let (mut devices, viewers) = Devices::watched();
-    let began_ms = devices.stores.homes[HOME].millis;
-    devices.say_at_broker((5, began_ms), began_ms, "early");
-    let second = devices.begin(HOME, true);
-    devices.say(second, "online");
-    devices.say_at_broker((5, began_ms), devices.stores.homes[HOME].millis, "offline");
-    devices.pass(MQTT_STALE_REPEAT_MS + 500);
-    devices.assert_state(viewers, "online");
-}
-
-#[test]
-fn only_a_new_subscription_is_offered_the_values_of_a_broker_without_a_store() {
-    let (mut devices, old) = Devices::watched();
-    devices.pass(glocal_core::limits::MQTT_NEW_SUBSCRIPTION_MS);
-    let new = devices.add_subscriber("late", HOME, "status.>", 1);
-    for (sent_ms, payload) in [(10, "online"), (20, "")] {
-        devices.say_at_broker((1, 0), sent_ms, payload);
-    }
-    let wanted = ["online", ""].map(|payload| (TOPIC.to_owned(), payload.to_owned()));
-    assert_eq!(devices.all[new].offered, wanted);
-    assert!(old.iter().all(|viewer| devices.all[*viewer].offered.is_empty()));
-}
-
-#[test]
-fn only_the_value_that_a_new_subscription_reads_is_marked_as_initial() {
-    let (mut devices, _) = Devices::watched();
-    devices.say_at_broker((1, 0), 10, "online");
-    let new = [HOME, PLANT].map(|store| devices.add_subscriber("late", store, "status.>", 1));
-    devices.say_at_broker((1, 0), 20, "busy");
-    assert_eq!(new.map(|viewer| devices.all[viewer].initial_values), [1; 2]);
 }

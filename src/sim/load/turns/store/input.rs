@@ -40,10 +40,6 @@ pub(super) enum Verb {
     Pull,
     /// Acknowledges a delivery. Kinds: `+ACK`, `+TERM`, `-NAK`.
     Ack,
-    /// Stores a retained message on `count` topics in turn.
-    Retain,
-    /// Reads retained messages.
-    Page,
     /// Reads `count` messages directly. Kinds: from the start, the last of each subject.
     Get,
     /// Requests a stream's info. Kinds: plain, with its subjects, with its deleted messages.
@@ -62,7 +58,7 @@ pub(super) enum Verb {
     Restart,
 }
 
-const VERBS: [(&str, Verb); 19] = [
+const VERBS: [(&str, Verb); 17] = [
     ("stream", Verb::Stream),
     ("copy", Verb::Copy),
     ("archive", Verb::Archive),
@@ -72,8 +68,6 @@ const VERBS: [(&str, Verb); 19] = [
     ("batch", Verb::Batch),
     ("pull", Verb::Pull),
     ("ack", Verb::Ack),
-    ("retain", Verb::Retain),
-    ("page", Verb::Page),
     ("get", Verb::Get),
     ("info", Verb::Info),
     ("list", Verb::List),
@@ -157,7 +151,7 @@ impl Input {
         let phases: [&[Verb]; 5] = [
             &[Verb::Stream],
             &[Verb::Consumer, Verb::Consumer, Verb::Sub, Verb::Copy, Verb::Archive],
-            &[Verb::Pub, Verb::Pub, Verb::Batch, Verb::Retain],
+            &[Verb::Pub, Verb::Pub, Verb::Batch],
             &[Verb::Pull, Verb::Pub, Verb::Copy, Verb::Consumer],
             &[],
         ];

@@ -2,7 +2,6 @@
 //! measurement's input.
 
 use glocal_core::limits::ATOMIC_BATCH_MESSAGES_MAX;
-use glocal_core::mqtt::{PAGE_REQUEST, PageRequest, RETAIN_REQUEST, Retained, UnreadRange};
 use serde_json::{Value, json};
 
 use super::input::{Step, Verb};
@@ -49,11 +48,6 @@ impl Repetition<'_> {
                 let Some(subject) = delivered.pop() else { return Vec::new() };
                 without_headers(subject, self.of_kind(["+ACK", "+TERM", "-NAK"]).into())
             }
-            Verb::Retain => self.retain(),
-            Verb::Page => without_headers(
-                PAGE_REQUEST.to_owned(),
-                PageRequest { unread: UnreadRange::ALL, filters: ">" }.encode(),
-            ),
             Verb::Get => {
                 let gets = [json!({ "seq": 1, "batch": count.max(1) }), json!({ "multi_last": [">"] })];
                 request(&format!("DIRECT.GET.s{number}"), &self.of_kind(gets))
@@ -185,16 +179,6 @@ impl Repetition<'_> {
             self.publish(seq, &format!("Nats-Batch-Id: b{}\r\nNats-Batch-Sequence: {seq}\r\n{commit}", self.at))
         };
         (1..=count).map(message).collect()
-    }
-
-    fn retain(self) -> Message {
-        let Message { subject, headers, mut payload } = self.publish(self.at, "");
-        // An empty payload would delete the topic.
-        payload.push(b'x');
-        let mut request = Vec::new();
-        Retained { name: &subject, headers: headers.as_bytes(), payload: &payload, age_seconds: 0 }
-            .encode_into(&mut request);
-        without_headers(RETAIN_REQUEST.to_owned(), request)
     }
 }
 

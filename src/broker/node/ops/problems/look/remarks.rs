@@ -1,7 +1,12 @@
 //! Collects *remarks*: problems whose texts other components of the broker supply. `glocal status --json` also has a
 //! field for each kind.
 
+use std::collections::BTreeSet;
+
+use glocal_core::access::bundle::Section;
 use glocal_core::limits::PROBLEM_ONGOING_MS;
+use glocal_core::listener::Listener;
+use glocal_core::mqtt::RETAINED_STREAM;
 use glocal_core::name::{SiteName, TenantId};
 use glocal_core::tenant::Tenant;
 use glocal_core::text::shell_word;
@@ -14,6 +19,7 @@ use glocal_stream::keeper::{Gap, Receiver};
 
 use super::View;
 use crate::context::controller::enrolment;
+use crate::context::home::left_streams;
 use crate::context::home::recent::Count;
 use crate::context::home::shortages::Shortage;
 use crate::ops::problems::facts::{Remark, Store};
@@ -56,11 +62,40 @@ pub(super) fn all(
     if let Some(text) = backup.and_then(|backup| backup.problem.clone()) {
         found.push(Remark::new(Reason::BackupUnknown, None, text));
     }
+    found.extend(streams_at_session_stores(view, store));
+    found.extend(unplanned_mqtt_port(view));
     found.extend(failing_devices(view));
     found.extend(dropping_queues(view, store));
     found.extend(shortages(store));
     found.extend(store.owned(&store.survey.gaps).map(|(owner, gap)| of_gap(&owner.tenant, gap)));
     found
+}
+
+/// Returns a remark for each tenant whose session store still has the streams of a removed site.
+fn streams_at_session_stores(view: &View<'_>, store: &Store) -> Vec<Remark> {
+    let streams = store.survey.streams.iter().filter(|(_, stream)| stream.name != RETAINED_STREAM);
+    let keys: BTreeSet<_> = streams.map(|(key, _)| *key).collect();
+    let tenants = keys.into_iter().filter_map(|key| view.tenants.by_key(key)).filter(|tenant| view.shows(tenant.id()));
+    let left = tenants.filter(|tenant| tenant.section().session_store_at(&view.context.shared.node).is_some());
+    left.map(|tenant| Remark::new(Reason::StreamsLeft, Some(tenant.id().as_str()), left_streams::warning(tenant.id())))
+        .collect()
+}
+
+/// Returns a remark if this broker's MQTT port refuses a tenant's clients, because the plan does not know the port.
+fn unplanned_mqtt_port(view: &View<'_>) -> Option<Remark> {
+    let node = &view.context.shared.node;
+    // A broker of a cell serves only the cell's tenants.
+    let port = view.context.config().ports.get(Listener::Mqtt).filter(|_| !view.context.streams.has_database())?;
+    let is_refused = |section: &Section| {
+        section.streams.is_some() && section.any_store_at(node).is_none() && !section.is_sealed_against(node)
+    };
+    let tenant = view.shown_tenants().find(|tenant| is_refused(&tenant.section()))?;
+    let text = format!(
+        "MQTT clients of '{}' are refused, because this broker has no store for their sessions; add 'mqtt_port = {port}' \
+         to the [[node]] of {node} in the plan, and apply the plan",
+        tenant.id()
+    );
+    Some(Remark::new(Reason::PortUnplanned, None, text))
 }
 
 /// Returns the remarks that can name any tenant.

@@ -47,7 +47,7 @@ fn owner(view: &View<'_>, mesh: &Mesh, key: TenantKey) -> Option<TenantStore> {
     let section = tenant.section();
     let mut lost_stores = Vec::new();
     if !mesh.lost.is_empty() {
-        for store in section.stores() {
+        for store in section.all_stores() {
             let brokers = Vec::from_iter(store.terms.home.brokers().iter().map(ToString::to_string));
             if brokers.iter().all(|broker| mesh.lost.contains(broker)) {
                 lost_stores.push((store.site.cloned(), brokers));
@@ -56,10 +56,10 @@ fn owner(view: &View<'_>, mesh: &Mesh, key: TenantKey) -> Option<TenantStore> {
     }
     Some(TenantStore {
         tenant: tenant.id().to_string(),
-        site: section.store_at(&view.context.shared.node).and_then(|store| store.site.cloned()),
+        site: section.any_store_at(&view.context.shared.node).and_then(|store| store.site.cloned()),
         lost_stores: lost_stores.into_iter().collect(),
         away_stores: section
-            .stores()
+            .all_stores()
             .filter(|store| is_away(view, &store.terms.home))
             .map(|store| store.site.cloned())
             .collect(),

@@ -1,4 +1,5 @@
-//! Drains the sites that are about to be removed, so that their homes receive their last messages.
+//! Drains the sites that are about to be removed, so that their homes receive their last messages. The MQTT session
+//! store of a broker is drained in the same way.
 //!
 //! A site that still has clients is never certain to be empty. So the sites are first *paused*: their brokers admit no
 //! client of the tenant, and serve their other tenants as before. The removal ends the pause. The pause also ends if
@@ -9,7 +10,8 @@ use std::time::{Duration, Instant};
 use anyhow::anyhow;
 use glocal_controller::directory::reports::{self, Membership};
 use glocal_controller::directory::{Change, Changed};
-use glocal_core::access::bundle::Site;
+use glocal_core::access::bundle::{Bundle, Site};
+use glocal_core::name::SiteName;
 use glocal_core::time::UnixTime;
 use glocal_fabric::Plan;
 use glocal_fabric::apply::{Pause, now};
@@ -42,8 +44,29 @@ pub(super) struct Drain<'d> {
 
 struct LeavingSite<'p> {
     tenant: &'p TenantPlan,
-    site: &'p Site,
+    site: Site,
     broker: &'p NodePlan,
+    /// False for a session store.
+    has_streams: bool,
+    /// True if the broker keeps the site's MQTT sessions in a session store.
+    keeps_sessions: bool,
+}
+
+impl LeavingSite<'_> {
+    fn title(&self) -> String {
+        if self.has_streams {
+            format!("site {} of {}", self.site.name, self.tenant.id)
+        } else {
+            format!("the MQTT session store of {} at {}", self.tenant.id, self.broker.id)
+        }
+    }
+
+    fn ask(&self, control: &Control) -> Result<Uncollected, String> {
+        let controller = Broker::at(control.installation.socket());
+        let query = Query::Uncollected(self.tenant.id.to_string());
+        let received = remote::ask(&controller, &self.broker.id, query).map_err(|error| error.to_string())?;
+        Ok(received.report)
+    }
 }
 
 /// Reasons why a home may lack messages of a site.
@@ -56,25 +79,30 @@ struct Obstacles {
 }
 
 impl<'d> Drain<'d> {
-    /// Finds the sites that the `new` plan removes. A site that is only moved or renamed keeps its streams, and a site
-    /// whose broker has never joined has none, so both are skipped.
+    /// Finds the stores that the `new` plan removes. A site that is only moved or renamed keeps its streams. A store
+    /// whose broker has never joined has nothing, like a session store that has never had a client.
     pub(super) fn between(control: &'d Control, old: &'d Plan, new: &Plan, is_forced: bool) -> anyhow::Result<Self> {
+        let (old_brokers, new_brokers) = (old.session_brokers(), new.session_brokers());
         let mut sites = Vec::new();
         for tenant in &old.tenants {
             let Some(next) = new.tenant(tenant.id.as_str()) else { continue };
-            for site in tenant.sites.iter().filter(|site| next.site(&site.name).is_none()) {
-                if let Some(broker_id) = site.broker()
-                    && next.site_at(broker_id).is_none()
-                    && let Some(broker) = old.node(broker_id)
-                {
-                    sites.push(LeavingSite { tenant, site, broker });
+            let removed = tenant.sites.iter().filter(|site| next.site(&site.name).is_none());
+            let of_sessions = old_brokers.get(&tenant.id).into_iter().flatten();
+            let of_sessions = of_sessions.map(|id| (Site::new(SiteName::of_broker(id), (*id).clone()), false));
+            for (site, has_streams) in removed.map(|site| (site.clone(), true)).chain(of_sessions) {
+                let Some(broker) = site.broker().and_then(|id| old.node(id)) else { continue };
+                let keeps_sessions = new_brokers.get(&tenant.id).is_some_and(|ids| ids.contains(&&broker.id));
+                if next.site_at(&broker.id).is_none() && (has_streams || !keeps_sessions) {
+                    sites.push(LeavingSite { tenant, site, broker, has_streams, keeps_sessions });
                 }
             }
         }
         if !sites.is_empty() {
             let bundle = control.directory.bundle()?;
-            sites.retain(|site| {
-                reports::membership(&control.directory, old, &bundle, site.broker) != Membership::NotJoined
+            sites.retain_mut(|leaving| {
+                let has_joined =
+                    reports::membership(&control.directory, old, &bundle, leaving.broker) != Membership::NotJoined;
+                has_joined && (leaving.has_streams || find_used_session_store(control, &bundle, leaving))
             });
         }
         Ok(Self { control, sites, is_forced })
@@ -124,7 +152,7 @@ impl<'d> Drain<'d> {
     /// Fails unless the brokers have received the removal. A broker that has not would store messages again after the
     /// pause, and nothing would collect them.
     pub(super) fn confirm(&self, changed: &Changed) -> anyhow::Result<()> {
-        for LeavingSite { tenant, site, broker } in &self.sites {
+        for LeavingSite { tenant, site, broker, .. } in self.sites.iter().filter(|leaving| leaving.has_streams) {
             let (name, id, broker) = (&site.name, &tenant.id, &broker.id);
             let text = format!("the streams and stored MQTT sessions of site {name} of {id} stay on {broker}");
             complain("note", &text);
@@ -236,25 +264,22 @@ impl<'d> Drain<'d> {
 
     /// Asks each site for the messages that its home does not collect. The home knows nothing about them.
     fn uncollected(&self) -> Vec<String> {
-        let controller = Broker::at(self.control.installation.socket());
         let mut found = Vec::new();
-        for LeavingSite { tenant, site, broker } in &self.sites {
-            let title = format!("site {} of {}", site.name, tenant.id);
-            let query = Query::Uncollected(tenant.id.to_string());
-            let Uncollected { in_streams, streams, in_sessions, .. } = match remote::ask(&controller, &broker.id, query)
-            {
-                Ok(received) => received.report,
+        for leaving in &self.sites {
+            let title = leaving.title();
+            let Uncollected { in_streams, streams, in_sessions, .. } = match leaving.ask(self.control) {
+                Ok(report) => report,
                 Err(error) => {
                     found.push(format!("{title} may have messages that the home does not collect ({error})"));
                     continue;
                 }
             };
-            if in_streams > 0 {
+            if in_streams > 0 && leaving.has_streams {
                 let names = join_first_few(streams.iter().map(|name| escape(name.as_bytes())));
                 let messages = counted(in_streams, "message");
                 found.push(format!("{title} may have {messages} in streams that the home does not collect: {names}"));
             }
-            if in_sessions > 0 {
+            if in_sessions > 0 && !leaving.keeps_sessions {
                 let messages = counted(in_sessions, "message");
                 found.push(format!("{title} holds {messages} for MQTT clients that are not connected"));
             }
@@ -273,10 +298,15 @@ impl<'d> Drain<'d> {
     }
 
     fn survey(&self, with_queues: bool) -> Obstacles {
-        let bundle = self.control.directory.bundle().ok();
         let mut found = Obstacles::default();
-        for LeavingSite { tenant, site: Site { name, .. }, .. } in &self.sites {
-            let title = format!("site {name} of {}", tenant.id);
+        for leaving @ LeavingSite { tenant, site: Site { name, .. }, .. } in &self.sites {
+            let title = leaving.title();
+            if !leaving.has_streams {
+                if with_queues && !leaving.ask(self.control).is_ok_and(|report| report.for_home == Some(0)) {
+                    found.temporary.push(format!("{title} may have messages that the home lacks"));
+                }
+                continue;
+            }
             let Some(status) = status_of_home(self.control, tenant) else {
                 found
                     .permanent
@@ -290,13 +320,21 @@ impl<'d> Drain<'d> {
                 let list = if copy.cause.is_none() { &mut found.temporary } else { &mut found.permanent };
                 list.push(format!("{title} may have {lag} in {} that the home lacks ({})", copy.origin, copy.state));
             }
-            let has_queue = bundle.as_ref().and_then(|bundle| bundle.section(tenant.id.as_str())?.mqtt()).is_some();
-            if with_queues && has_queue && !status.drained_sites.contains(&format!("{}/{name}", tenant.id)) {
+            let is_drained = status.drained_sites.contains(&format!("{}/{name}", tenant.id));
+            if with_queues && !leaving.keeps_sessions && !is_drained {
                 found.temporary.push(format!("{title} may have MQTT messages that the home lacks"));
             }
         }
         found
     }
+}
+
+/// Gives a session store its name from the bundle. Returns false if it has nothing that its home could collect.
+fn find_used_session_store(control: &Control, bundle: &Bundle, leaving: &mut LeavingSite<'_>) -> bool {
+    let section = bundle.section(leaving.tenant.id.as_str());
+    let Some(store) = section.and_then(|section| section.session_store_at(&leaving.broker.id)) else { return false };
+    leaving.site = store.site.clone();
+    !store.is_isolated && !leaving.ask(control).is_ok_and(|found| found.for_home.is_none())
 }
 
 /// Polls until a condition holds. Returns false if it does not hold within `patience`.

@@ -120,7 +120,6 @@ fn a_site_sends_only_what_its_clients_may() {
         Sent { reply: "_INBOX.x", ..PRESS },
         Sent { reply: "$MQTT.answer.1", ..PRESS },
         Sent { name: "$JS.FC.CREDIT", ..PRESS },
-        Sent { name: "$JS.API.GLOCAL.MQTT.RETAIN", ..PRESS },
         takeover,
     ];
     let forbidden = [
@@ -135,7 +134,7 @@ fn a_site_sends_only_what_its_clients_may() {
         Sent { sender: "other/region-b/press", ..PRESS },
         ADMIN,
         Sent { name: "$JS.API.GLOCAL.ASK.region-a.a", ..ADMIN },
-        Sent { name: "$JS.API.GLOCAL.MQTT.RETAIN", ..ADMIN },
+        Sent { name: "$JS.API.GLOCAL.MQTT.SESSION", ..PRESS },
     ];
     check(TO_B, &allowed, &forbidden);
 }

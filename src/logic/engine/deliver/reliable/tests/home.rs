@@ -82,7 +82,13 @@ impl Line {
     }
 
     pub(super) fn arrivals(&self, at: usize) -> Vec<Arrival> {
-        self.nodes[at].shared.reliable.home.take(self.nodes[at].tenant("tenantA").key()).arrivals
+        let node = &self.nodes[at];
+        let earlier = node.stub_store.lock().as_mut().map(|stub| std::mem::take(&mut stub.for_streams));
+        earlier
+            .into_iter()
+            .flatten()
+            .chain(node.shared.reliable.home.take(node.tenant("tenantA").key()).arrivals)
+            .collect()
     }
 
     pub(super) fn requests(&self) -> Vec<Request> {

@@ -3,17 +3,15 @@
 use bytes::Bytes;
 use glocal_core::limits::LINK_COST_MICROS;
 use glocal_core::mqtt::stored::Enqueued;
-use glocal_core::mqtt::{PAGE_REQUEST, Page, PageRequest, RETAIN_REQUEST, Retained, UnreadRange};
 
 use super::*;
-use crate::limits::{MQTT_COMMIT_MS_MAX, MQTT_RETAIN_MS_MAX, MQTT_TAKEOVER_MS_MAX, MQTT_WILL_POLL_MS};
+use crate::limits::{MQTT_COMMIT_MS_MAX, MQTT_TAKEOVER_MS_MAX, MQTT_WILL_POLL_MS};
 use crate::session::home_port::{Port, Response};
 use crate::session::mqtt::testing::{Device, Hello, V3, V5};
 use crate::shared::home_queues::Request;
 
 mod expiry;
 mod once;
-mod races;
 mod repeats;
 mod stored;
 mod subscribers;
@@ -114,8 +112,6 @@ fn in_a_cut_a_site_acknowledges_after_its_commit_and_the_homes_streams_refuse() 
     }
     assert_eq!(device.publish(&mut line.nodes[A], "x/y=2", 1, 2), ["PUBACK #2 80", "x/y=2"]);
     assert_eq!(device.publish(&mut line.nodes[A], "x/y=3", 0, 0), ["x/y=3"]);
-    assert_eq!(device.publish(&mut line.nodes[A], "!other=4", 1, 3), ["PUBACK #3"]);
-    assert!(line.drops(A, Class::Ctrl, DropReason::NotRetained) >= 2);
 }
 
 #[test]
@@ -195,57 +191,6 @@ fn a_repeat_of_qos_2_on_a_new_connection_waits_for_the_first_commit() {
 }
 
 #[test]
-fn retained_messages_go_only_to_the_home_and_never_follow_a_newer_one() {
-    let (mut line, mut home) = Line::homed();
-    let mut writer = line.device(A, V5, &[]);
-    let mut spy = line.client(A, "spy");
-    line.say(A, &mut spy, subscribe(1, ">"));
-    assert_eq!(writer.publish(&mut line.nodes[A], "!a/b=1", 1, 1), NONE);
-    let request = line.request_at(B);
-    let retained = Retained::take(&mut &request.payload[..]).map(|message| (message.name, message.payload));
-    assert_eq!((&*request.subject, request.caller.name()), (RETAIN_REQUEST, "region-a/alice"));
-    assert_eq!((retained, messages(&spy.read())), (Some(("a.b", &b"1"[..])), vec!["a.b=1".to_owned()]));
-    line.answer(B, &mut home, request, FULL);
-    assert_eq!(line.got(&mut writer), ["PUBACK #1 97"]);
-    writer.publish(&mut line.nodes[A], "!a/b=2", 1, 2);
-    line.request_at(B);
-    line.pass(MQTT_RETAIN_MS_MAX);
-    assert_eq!(
-        (line.got(&mut writer), line.drops(A, Class::Ctrl, DropReason::NotRetained)),
-        (vec!["PUBACK #2".into()], 2)
-    );
-
-    let mut reader = line.device(A, V3, &[("a/#", 1)]);
-    line.pass(1);
-    line.got(&mut writer);
-    writer.publish(&mut line.nodes[A], "!a/b=new", 0, 0);
-    line.carry();
-    let mut first = line.requests_at(B).into_iter().next();
-    let rest = UnreadRange { first: 3, last: 3 };
-    for (asked, names, unread, wanted) in [
-        (UnreadRange::ALL, &["a", "a.b"][..], rest, &["a/b=new", "!a=old q1 #1"][..]),
-        (rest, &["a.c"], UnreadRange { first: 4, last: 3 }, &["!a/c=old q1 #2"]),
-    ] {
-        let request = first.take().unwrap_or_else(|| line.request_at(B));
-        assert_eq!(&*request.subject, PAGE_REQUEST);
-        assert_eq!(PageRequest::decode(&request.payload), Some(PageRequest { unread: asked, filters: "a a.>" }));
-        let mut messages = Vec::new();
-        for name in names {
-            Retained { name, headers: b"", payload: b"old", age_seconds: 0 }.encode_into(&mut messages);
-        }
-        line.answer(B, &mut home, request, Page { unread, messages: &messages }.encode());
-        assert_eq!(line.got(&mut reader), wanted);
-    }
-
-    // A refusal concerns only its own publish.
-    writer.publish(&mut line.nodes[A], "!c=1", 1, 3);
-    let request = line.request_at(B);
-    line.answer(B, &mut home, request, r#"{"error":{"code":400,"err_code":10003,"description":"bad request"}}"#);
-    assert_eq!(line.got(&mut writer), ["PUBACK #3 80"]);
-    assert_eq!(writer.publish(&mut line.nodes[A], "!c=2", 1, 4), NONE);
-}
-
-#[test]
 fn a_session_at_another_broker_ends_with_its_will_before_the_new_one_begins() {
     let mut line = Line::new();
     line.nodes.iter_mut().for_each(Node::end_startup);
@@ -292,4 +237,13 @@ fn a_stored_publish_is_not_refused_while_it_crosses_a_slow_path() {
     let request = line.request_at(B);
     line.answer(B, &mut home, request, STORED);
     assert_eq!(line.got(&mut device), ["PUBACK #1"]);
+}
+
+#[test]
+fn a_broker_that_is_no_store_of_a_tenant_with_a_home_admits_none_of_its_clients() {
+    let (mut line, _home) = Line::homed();
+    for (hello, wanted) in [(V3, "CONNACK 00 03"), (V5, "CONNACK 00 88")] {
+        let mut device = Device::open_without_stub(&mut line.nodes[A], hello);
+        assert_eq!(line.got(&mut device), [wanted]);
+    }
 }

@@ -43,7 +43,6 @@ pub(super) struct Pending {
     pub(super) has_broker_timeout: bool,
     pub(super) store: Store,
     pub(super) awaits_queues: bool,
-    pub(super) awaits_retaining: bool,
     pub(super) refusal: Option<Box<Refusal>>,
 }
 
@@ -85,7 +84,6 @@ impl Pending {
             has_broker_timeout: false,
             store: if is_open { Store::Awaited } else { Store::None },
             awaits_queues: is_open,
-            awaits_retaining: false,
             refusal: None,
         }
     }
@@ -125,7 +123,7 @@ impl Pending {
         }
         let is_safe = self.store == Store::Committed
             || (matches!(self.store, Store::Unheard | Store::None) && !self.awaits_brokers);
-        is_safe && !self.awaits_retaining && !self.awaits_queues
+        is_safe && !self.awaits_queues
     }
 
     /// Returns true if the client will retransmit the message, and a store has yet to report whether it has the first

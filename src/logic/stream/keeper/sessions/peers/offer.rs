@@ -108,6 +108,12 @@ impl Sessions {
                 self.maintenance.slowing_peer = Some(number);
             }
         }
+        let may_drop = (fan_out.may_drop || loss != Loss::Never || message.qos == 0) && !is_retained;
+        if may_drop
+            && self.is_full_for(keeper, number, fan_out.message.len(), || author_of(message, keeper.tenant_name()))
+        {
+            return self.count_loss(keeper, number, loss.class(message.qos), DropReason::ParkedFull);
+        }
         let item = Item::Message(audience, loss, fan_out.message.clone());
         if let Some(slot) = self.append_entry(keeper, number, item, fan_out.ns)
             && is_retained

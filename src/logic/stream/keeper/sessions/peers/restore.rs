@@ -93,7 +93,7 @@ impl Sessions {
     /// Starts the recovery from a restore with all sites, including those that are unreachable or missing from the
     /// backup.
     fn recover_home(&mut self, keeper: &mut Keeper) {
-        for site in keeper.sites.all.clone() {
+        for site in Vec::from_iter(keeper.sites.all.iter().chain(&keeper.sites.session_stores).cloned()) {
             keeper.cache.visit(self.peers.len());
             let number = self.peer_number(Some(&site)).unwrap_or_else(|| self.add_peer(keeper, Some(site)));
             let Some(peer) = self.peers.get_mut(&number).filter(|peer| !peer.recovery.has_detected_restore) else {

@@ -210,11 +210,17 @@ impl Sessions {
     ) -> Result<Progress, StepError> {
         done!(self.catch_up(keeper)?);
         let request = Request::decode(&operation.payload).ok_or_else(ApiError::bad_request)?;
-        keeper.sites.confined_requester(request.store, &*operation.permissions)?;
+        // A store must neither read nor confirm the queue of another one.
+        if operation.permissions.site().is_some_and(|site| site.as_str() != request.store) {
+            return Err(ApiError::not_permitted().into());
+        }
         let site = SiteName::parse_store(request.store).ok().filter(|site| is_peer(keeper, site.as_ref()));
         let (Some(site), Some(to)) = (site, &operation.reply) else {
             return Err(ApiError::unknown_site(request.store).into());
         };
+        if self.peer_number(site.as_ref()).is_none() {
+            self.rename_peers(keeper);
+        }
         let number = self.peer_number(site.as_ref()).unwrap_or_else(|| self.add_peer(keeper, site));
         self.note_answer(keeper, number);
         self.check_restored(keeper, number, &request);

@@ -183,7 +183,7 @@ impl Sessions {
         outcome: Option<&Outcome>,
     ) -> Result<Progress<Option<Value>>, MissingRows> {
         let is_retained = message.writer.is_some();
-        let is_accepted = matches!(outcome, Some(Outcome::Changed | Outcome::Same | Outcome::Cleared(_)));
+        let is_accepted = matches!(outcome, Some(Outcome::Changed | Outcome::Same | Outcome::Cleared));
         // A rejected write has changed nothing, so the step may still read rows.
         let needs_correction = is_retained && !is_accepted && keeper.site().is_none();
         let correction = if needs_correction { done!(read_value(keeper, message.name)?) } else { None };

@@ -15,6 +15,18 @@ use crate::keeper::Keeper;
 const ALL_TOPICS: &str = ">";
 
 impl Sessions {
+    /// At a site that has never reached its home, assumes that the home wants all topics. An isolated store would only
+    /// fill its queue.
+    pub(super) fn review_unknown_home(&mut self, keeper: &mut Keeper) {
+        let is_unknown = |home: &Number| self.peers.get(home).is_some_and(|peer| !peer.has_answered);
+        let Some(home) = self.home_queue(keeper).filter(is_unknown) else { return };
+        if !keeper.sites.is_isolated {
+            self.assume_all_topics(keeper, home, DemandLevel::Persistent);
+        } else if let Ok(all) = RawFilter::parse(ALL_TOPICS.as_bytes()) {
+            self.set_want(keeper, &all, Demand { peer: home, ..Demand::default() });
+        }
+    }
+
     /// Assumes that a peer has a demand of at least this level for all topics. Its memory needs no admission, because
     /// each peer has one such demand at most.
     pub(super) fn assume_all_topics(&mut self, keeper: &mut Keeper, peer: Number, want: DemandLevel) {

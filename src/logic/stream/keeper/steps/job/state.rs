@@ -14,7 +14,6 @@ use crate::keeper::reading::batch::BatchGet;
 use crate::keeper::requests::changes::ChangeSet;
 use crate::keeper::requests::migration::{Reopening, Unpacking};
 use crate::keeper::requests::streams::StreamDescription;
-use crate::keeper::retained::PartialPage;
 use crate::keeper::sessions::{AcceptedPublish, AcceptedWill, Ending, SubscriptionChange};
 
 /// Type that one variant of [`OperationState`] holds.
@@ -97,5 +96,4 @@ operation_states! {
     Will(AcceptedWill),
     Subscriptions(SubscriptionChange),
     EndSessions(Ending),
-    Retained(PartialPage),
 }

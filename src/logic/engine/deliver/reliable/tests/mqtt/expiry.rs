@@ -28,18 +28,8 @@ impl Line {
 fn entry(seq: u64, qos: u8, is_duplicate: bool, made_at: Time, age_ms: u64) -> Event {
     let message = Message { qos, name: "s.a", headers: HEADERS, ..Message::default() }.encode().into();
     let ids = Bytes::new();
-    let delivery = Delivery {
-        seq,
-        qos,
-        is_retained: false,
-        wants_sender: false,
-        is_duplicate,
-        is_initial: false,
-        made_at,
-        age_ms,
-        ids,
-        message,
-    };
+    let delivery =
+        Delivery { seq, qos, is_retained: false, wants_sender: false, is_duplicate, made_at, age_ms, ids, message };
     Event::Delivery(Box::new(delivery))
 }
 
@@ -67,27 +57,10 @@ fn an_entry_expires_by_the_sum_of_its_waits_even_if_it_is_a_repeat() {
 }
 
 #[test]
-fn a_parked_session_repeats_no_expired_message_and_frees_its_packet_id() {
-    for (qos, wanted) in [(1, &["CONNACK 01 00"][..]), (2, &["CONNACK 01 00", "PUBREL #1"])] {
-        let mut line = Line::without_home();
-        let mut old = line.device(A, NARROW, &[("a", 2)]);
-        let mut writer = line.device(A, V5, &[]);
-        for id in 1..=5 {
-            writer.publish_with(&mut line.nodes[A], "a=", qos, id, PROPERTY);
-        }
-        assert_eq!(line.got(&mut old).len(), 1);
-        old.part(&mut line.nodes[A], DisconnectKind::Lost);
-        line.wait(3000);
-        let mut new = Device::open(&mut line.nodes[A], NARROW);
-        assert_eq!(line.got(&mut new), wanted);
-        assert_eq!((new.send(&mut line.nodes[A], b"\x70\x02\0\x01"), line.aged()), (vec![], 5));
-    }
-}
-
-#[test]
 fn expired_messages_leave_their_room_in_a_parked_session_to_new_ones() {
     let mut line = Line::without_home();
-    let mut old = line.device(A, NARROW, &[("a", 1)]);
+    line.nodes[A].open_stub_store();
+    let mut old = line.device(A, NARROW, &[("$share/g/a", 1)]);
     let mut writer = line.device(A, V5, &[]);
     old.part(&mut line.nodes[A], DisconnectKind::Lost);
     for _ in 0..MQTT_PARKED_MESSAGES_MAX {
@@ -97,28 +70,8 @@ fn expired_messages_leave_their_room_in_a_parked_session_to_new_ones() {
     line.wait(2000);
     writer.publish(&mut line.nodes[A], "a=new", 1, 1);
     line.got(&mut old);
-    assert_eq!(Device::open(&mut line.nodes[A], NARROW).read(&mut line.nodes[A]), ["CONNACK 01 00", "a=new q1 #1"]);
+    assert_eq!(Device::open(&mut line.nodes[A], NARROW).read(&mut line.nodes[A]), ["CONNACK 01 00", "a=new q1 #32768"]);
     assert_eq!(line.aged(), MQTT_PARKED_MESSAGES_MAX as u64);
-}
-
-#[test]
-fn a_retained_message_expires_while_its_page_waits_for_the_client() {
-    let (mut line, mut home) = Line::homed();
-    let mut device = line.device(A, NARROW, &[("a/#", 1)]);
-    let mut messages = Vec::new();
-    for name in ["a.b", "a.c"] {
-        Retained { name, headers: HEADERS, payload: b"1", age_seconds: 1 }.encode_into(&mut messages);
-    }
-    let request = line.request_at(B);
-    line.answer(
-        B,
-        &mut home,
-        request,
-        Page { unread: UnreadRange { first: 1, last: 0 }, messages: &messages }.encode(),
-    );
-    assert_eq!(line.got(&mut device).len(), 1);
-    line.wait(1000);
-    assert_eq!((device.send(&mut line.nodes[A], b"\x40\x02\0\x01"), line.aged()), (vec![], 1));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! has reached.
 
 use glocal_core::mqtt::message::Message;
-use glocal_core::mqtt::stored::{self, Interest, Publish, StoreState, StoredReceivers};
+use glocal_core::mqtt::stored::{self, Interest, Publish, StoredReceivers};
 
 use super::stored::with_sessions;
 use super::*;
@@ -19,7 +19,7 @@ struct Plant {
     site: Port,
     /// Stored sessions at the site and at another store. They must get no live copy.
     stored: [Device; 2],
-    /// Clean session at the site, and session in memory at the other broker.
+    /// Clean session at the site, and one at the other broker that takes only live copies.
     live: [Device; 2],
 }
 
@@ -38,6 +38,7 @@ impl Plant {
         let (clean, _) = line.attached(Hello { id: "clean", ..V3 }, Some("s/#"));
         let [far, plain] = ["far", "plain"].map(|id| line.device(B, Hello { id, ..V3 }, &[("s/#", 2)]));
         far.session.handle().unwrap().set_receiver_group(StoredReceivers::Persistent);
+        plain.session.handle().unwrap().set_receiver_group(StoredReceivers::None);
         Self { line, site, stored: [near, far], live: [clean, plain] }
     }
 
@@ -121,36 +122,6 @@ fn a_repeat_whose_live_copy_has_waited_for_a_cut_link_reaches_no_stored_session(
         assert_eq!(plant.line.got(&mut device), [answer_of(qos, id)]);
         assert_eq!(plant.live_copies(), [[0, 0], [1, id.into()]], "{} {qos} {is_commit_late}", hello.level);
     }
-}
-
-#[test]
-fn a_session_that_is_taken_over_between_the_two_copies_of_a_message_gets_the_live_one() {
-    let message = format!("s/a={}", "x".repeat(6000));
-    let mut plant = Plant::new();
-    let tenant = plant.line.nodes[A].tenant("tenantA");
-    tenant.set_session_store(StoreState::Off);
-    let mut late = plant.line.device(A, Hello { id: "late", ..KEPT_V3 }, &[("s/#", 1)]);
-    tenant.set_session_store(StoreState::Open);
-    let mut device = plant.publisher(KEPT_V3);
-    // Nothing is carried, so the window to the other broker fills. The last message then has only its stored copy.
-    let mut id = 0;
-    loop {
-        id += 1;
-        device.publish(&mut plant.line.nodes[A], &message, 1, id);
-        let (_, queued) = plant.copies();
-        plant.answer(queued, true);
-        if plant.live[0].read(&mut plant.line.nodes[A]).is_empty() {
-            break;
-        }
-    }
-
-    // Its first turn since the store has opened moves the session there.
-    assert_eq!(late.read(&mut plant.line.nodes[A]).len(), usize::from(id) - 1);
-    assert!(late.session.handle().unwrap().is_among(StoredReceivers::Persistent));
-    plant.line.got(&mut device);
-    assert_eq!(late.read(&mut plant.line.nodes[A]).len(), 1, "the store has queued nothing for it");
-    device.publish(&mut plant.line.nodes[A], &message, 1, id + 1);
-    assert_eq!(late.read(&mut plant.line.nodes[A]), NONE, "the store delivers the next message");
 }
 
 #[test]

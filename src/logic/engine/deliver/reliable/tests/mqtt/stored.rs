@@ -1,7 +1,6 @@
 //! Publishers at a site with a session store.
 
 use glocal_core::access::identity::Credential;
-use glocal_core::limits::MQTT_STORE_RETRY_MS;
 use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::stored::{self, Event, Interest, Opened, StoreState};
 use glocal_core::name::RawFilter;
@@ -161,18 +160,13 @@ fn a_publish_names_the_oldest_one_that_is_not_queued_yet() {
 }
 
 #[test]
-fn a_subscription_from_the_time_of_a_full_disk_gets_its_retained_messages_again() {
+fn a_subscriber_from_the_time_of_a_full_disk_must_connect_again_when_the_store_works() {
     let (mut line, _home, _site) = with_sessions(Interest::NONE);
     line.nodes[A].tenant("tenantA").set_session_store(StoreState::Degraded);
     let mut viewer = line.device(A, V5, &[("s/a", 1)]);
+    let mut sensor = line.device(A, V3, &[]);
     line.nodes[A].tenant("tenantA").set_session_store(StoreState::Open);
-    line.nodes[A].now = line.nodes[A].now.plus_millis(MQTT_STORE_RETRY_MS);
-    viewer.run(&mut line.nodes[A]);
-    let needs_values = |request: &Request| match request.mqtt.as_deref() {
-        Some(stored::Request::Subscribe(_, added)) => added.first().map(|new| new.needs_retained),
-        _ => None,
-    };
-    assert_eq!(line.requests_at(A).iter().filter_map(needs_values).collect::<Vec<_>>(), [true]);
+    assert_eq!([line.got(&mut viewer), line.got(&mut sensor)].concat(), ["DISCONNECT 89"]);
 }
 
 #[test]

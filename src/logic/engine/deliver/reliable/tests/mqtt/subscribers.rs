@@ -1,16 +1,9 @@
-//! Subscribers: their retained messages, viewers with QoS 0, and shared subscriptions.
+//! Subscribers: viewers with QoS 0, and shared subscriptions.
 
 use glocal_core::limits::SLOW_CONSUMER_MS_MAX;
 
 use super::*;
 use crate::session::mqtt::DisconnectKind;
-
-/// Returns a last page with one message.
-fn page_with(name: &str, payload: &[u8]) -> Vec<u8> {
-    let mut messages = Vec::new();
-    Retained { name, headers: b"", payload, age_seconds: 0 }.encode_into(&mut messages);
-    Page { unread: UnreadRange { first: 1, last: 0 }, messages: &messages }.encode()
-}
 
 /// Returns the payloads of some packets.
 fn payloads(packets: &[String]) -> Vec<&str> {
@@ -23,65 +16,6 @@ impl Line {
         line.nodes.iter_mut().for_each(Node::end_startup);
         line
     }
-
-    /// Answers each request for a page with a message of its filter. Returns their number.
-    fn answer_pages(&mut self, home: &mut Port, payload: &[u8]) -> usize {
-        self.carry();
-        let turns = std::iter::repeat_with(|| self.requests_at(B)).take_while(|requests| !requests.is_empty());
-        let requests: Vec<_> = turns.flatten().collect();
-        let count = requests.len();
-        for request in requests {
-            let page = page_with(PageRequest::decode(&request.payload).unwrap().filters, payload);
-            self.answer(B, home, request, page);
-            self.carry();
-        }
-        count
-    }
-
-    fn reader_of(&mut self, filters: usize) -> Device {
-        let filters: Vec<_> = (0..filters).map(|number| format!("state/{number}")).collect();
-        self.device(A, V3, &filters.iter().map(|filter| (filter.as_str(), 0)).collect::<Vec<_>>())
-    }
-}
-
-#[test]
-fn a_plain_message_does_not_hide_the_retained_one() {
-    let (mut line, mut home) = Line::homed();
-    let mut writer = line.device(A, V5, &[]);
-    let mut reader = line.device(A, V3, &[("valve", 0)]);
-    line.pass(1);
-    line.got(&mut writer);
-    writer.publish(&mut line.nodes[A], "valve=plain", 0, 0);
-    line.answer_pages(&mut home, b"open");
-    assert_eq!(line.got(&mut reader), ["valve=plain", "!valve=open"]);
-}
-
-#[test]
-fn five_hundred_filters_get_their_retained_messages_in_one_round_trip() {
-    let (mut line, mut home) = Line::homed();
-    let mut reader = line.reader_of(500);
-    assert_eq!(line.answer_pages(&mut home, b"1"), 500);
-    assert_eq!(line.got(&mut reader), (0..500).map(|number| format!("!state/{number}=1")).collect::<Vec<_>>());
-}
-
-#[test]
-fn pages_without_room_are_asked_for_again_and_a_silent_home_is_counted() {
-    let (mut line, mut home) = Line::homed();
-    let mut reader = line.reader_of(100);
-    let (mut requests, mut got) = (0, 0);
-    while let count @ 1.. = line.answer_pages(&mut home, &vec![b'x'; 50_000]) {
-        let new = line.got(&mut reader).len();
-        assert!(new <= 25, "the session has held {new} pages");
-        (requests, got) = (requests + count, got + new);
-    }
-    assert!(got == 100 && requests < 200, "{got} messages for {requests} requests");
-
-    for filter in ["late/1", "late/2"] {
-        reader.subscribe(&mut line.nodes[A], filter, 0, b"");
-    }
-    line.carry();
-    line.pass(MQTT_COMMIT_MS_MAX);
-    assert_eq!((line.got(&mut reader), line.drops(A, Class::Ctrl, DropReason::NotRetained)), (vec![], 2));
 }
 
 #[test]
@@ -130,6 +64,7 @@ fn a_member_that_drops_gives_its_unanswered_and_unsent_jobs_to_another() {
     let kept = Hello { is_clean: false, properties: b"\x21\0\x02\x11\0\0\0\x09", ..hung };
     for (hello, at) in [(hung, A), (hung, B), (kept, A), (kept, B)] {
         let mut line = Line::without_home();
+        line.nodes[A].open_stub_store();
         let mut member = line.device(A, hello, &[("$share/crew/jobs/#", 1), ("news", 1)]);
         let mut boss = line.device(A, V3, &[]);
         for message in ["jobs=1", "jobs/a=2", "news=3", "jobs/a=4"] {

@@ -1,7 +1,7 @@
 //! The place of a will among the messages of its client, and its way into a session store.
 
 use glocal_core::limits::LINK_COST_MICROS;
-use glocal_core::mqtt::message::{Message as QueuedMessage, Provenance};
+use glocal_core::mqtt::message::Message as QueuedMessage;
 use glocal_core::mqtt::stored::{self as requests, Event, Interest, Opened, StoreState, StoredReceivers};
 
 use super::stored::with_sessions;
@@ -17,6 +17,7 @@ impl Line {
     fn watched(hello: Hello<'_>, qos: u8) -> (Self, Device, Device) {
         let mut line = Self::new();
         line.nodes.iter_mut().for_each(Node::end_startup);
+        line.nodes[A].open_stub_store();
         let watcher = line.device(B, Hello { agent: "bob", ..V5 }, &[("s/#", qos)]);
         let mut press = line.device(A, hello, &[]);
         press.publish(&mut line.nodes[A], "before=", 0, 0);
@@ -154,9 +155,6 @@ fn a_store_gets_the_will_in_each_of_its_states() {
         };
         let age_ms = QueuedMessage::decode(&will.message).unwrap().writer.map(|writer| writer.age_ms);
         assert_eq!((will.here, *connection, age_ms), (wanted, open.connection, (flags == RETAINED).then_some(700)));
-        line.carry();
-        let asks_home = line.requests_at(B).iter().any(|request| &*request.subject == RETAIN_REQUEST);
-        assert_eq!(asks_home, (state, flags) == (StoreState::Degraded, RETAINED));
     }
 }
 
@@ -177,20 +175,6 @@ fn a_store_gets_a_will_that_a_full_subscriber_has_kept_from_being_published() {
     assert!(
         matches!(&line.wills()[..], [requests::Request::Will { publish: will, .. }] if will.elsewhere == StoredReceivers::All)
     );
-}
-
-#[test]
-fn a_broker_without_a_store_dates_a_will_from_the_start_of_its_connection() {
-    let (mut line, _home) = Line::homed();
-    let mut press = line.device(A, Hello { will_flags: RETAINED, ..PRESS }, &[]);
-    line.stall(700, &mut []);
-    press.part(&mut line.nodes[A], DisconnectKind::Lost);
-    let request = line.request_at(B);
-    let mut rest = &request.payload[..];
-    assert_eq!(Retained::take(&mut rest).unwrap().payload, b"gone");
-    let Provenance { writer, sent_ms, is_will, .. } = Provenance::decode(rest).unwrap();
-    assert_eq!((writer.age_ms, sent_ms, is_will), (700, line.now.as_millis(), true));
-    assert!(!Provenance::decode(&rest[..36]).unwrap().is_will, "release 0.8.0 sends no flags");
 }
 
 #[test]
