@@ -379,9 +379,8 @@ part_mqtt() {
     local failed=0
     prepare mqtt_test.sh insider_test.sh || return 1
     run/tests/mqtt_test.sh --rounds 20 || failed=1
-    run/tests/mqtt_test.sh --stored --rounds 20 || failed=1
-    run/tests/memory_limit_test.sh --stored || failed=1
-    run/tests/insider_test.sh --stored || failed=1
+    run/tests/memory_limit_test.sh --mqtt || failed=1
+    run/tests/insider_test.sh --site || failed=1
     run/bench/mqtt.sh || failed=1
     return "$failed"
 }
@@ -452,8 +451,7 @@ part_matrix() { prepare isolation_matrix_test.sh && run/tests/isolation_matrix_t
 
 # shellcheck disable=SC2329
 part_interference() {
-    prepare interference_test.sh && MESH_BIN=$MESH_BIN run/tests/interference_test.sh --seeds "$TEST_SEED..$((TEST_SEED + 1000000))" --minutes 5 &&
-        MESH_BIN=$MESH_BIN run/tests/interference_test.sh --stored --seeds "$TEST_SEED..$((TEST_SEED + 1000000))" --minutes 5
+    prepare interference_test.sh && MESH_BIN=$MESH_BIN run/tests/interference_test.sh --seeds "$TEST_SEED..$((TEST_SEED + 1000000))" --minutes 10
 }
 
 # shellcheck disable=SC2329

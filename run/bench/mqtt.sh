@@ -11,7 +11,7 @@ source "$HERE/../lib.sh"
 
 usage() {
     cat <<'END'
-usage: run/bench/mqtt.sh [--part messages|singles|devices|sessions|absent]… [--stored] [--broker glocal|earlier|mosquitto|nats]…
+usage: run/bench/mqtt.sh [--part messages|singles|devices|sessions|absent]… [--broker glocal|earlier|mosquitto|nats]…
                          [--bursts] [--seconds N] [--rounds N] [--devices N]
 
 Takes about 6 minutes. All clients speak MQTT 3.1.1 over mutual TLS, and each measurement has a new broker.
@@ -23,7 +23,6 @@ Takes about 6 minutes. All clients speak MQTT 3.1.1 over mutual TLS, and each me
   --part sessions   messages/s of 256 B with QoS 1, from 100 publishers to 100 persistent sessions. Each has 20 on their way.
                     It runs at one broker and from a site to its hub, each also with syncs that take 10 ms longer
   --part absent     only with Glocal: the memory with a stored session of each absent device, and the time of a start with them
-  --stored          Glocal stores its sessions. The last two parts need that, and run only if they are named
   --broker NAME     only this one. 'earlier' is the Glocal in EARLIER_BIN, for all parts but the last
   --bursts          the part 'messages' only writes 50 at a time
   --seconds N       length of each measurement; 4
@@ -38,10 +37,9 @@ MESH_BIN names another binary than the one that this script builds. KEEP=1 keeps
 END
 }
 
-PARTS=() BROKERS=() RUN_SECONDS=4 ROUNDS=3 DEVICES=10000 STORED=() BATCHES=(50 1)
+PARTS=() BROKERS=() RUN_SECONDS=4 ROUNDS=3 DEVICES=10000 BATCHES=(50 1)
 while [ $# -gt 0 ]; do
     case $1:${2:-} in
-        --stored:*) STORED=('mqtt = { stored = true }') && shift && continue ;;
         --bursts:*) BATCHES=(50) && shift && continue ;;
         --part:messages | --part:singles | --part:devices | --part:sessions | --part:absent) PARTS+=("$2") ;;
         --broker:glocal | --broker:earlier | --broker:mosquitto | --broker:nats) BROKERS+=("$2") ;;
@@ -81,7 +79,8 @@ stop_broker() {
 }
 trap 'stop_broker; end_test' EXIT
 NODE=site-hub
-printf '%s\n' 'fabric = "bench"' 'operator = "operator"' "${STORED[@]}" '[[region]]' 'name = "site"' \
+# Only the earlier release needs the setting `stored`.
+printf '%s\n' 'fabric = "bench"' 'operator = "operator"' 'mqtt = { stored = true }' '[[region]]' 'name = "site"' \
     '[[node]]' 'name = "site/hub"' 'role = "region"' 'mqtt_port = 0' \
     '[[node]]' 'name = "site/plant"' 'role = "agent"' 'mqtt_port = 0' \
     '[[edge]]' 'name = "plant-hub"' 'dial = "site/plant"' 'accept = "site/hub"' 'tenants = ["factory"]' \

@@ -39,7 +39,7 @@ while [ $# -gt 0 ]; do
         --only) OPTIONS=(--only "${2:?}") && shift ;;
         --mqtt)
             CLIENT=mqtt PROGRAM=tests/mqtt/judge/takeovers.py
-            MQTT_EDITS=(-e '/^operator =/a mqtt = { stored = true }' -e '/^nats_port =/a mqtt_port = 0')
+            MQTT_EDITS=(-e '/^nats_port =/a mqtt_port = 0')
             ;;
         --rounds) ROUNDS=${2:?} && shift ;;
         --cells) CELLS=${2:?} && shift ;;

@@ -6,7 +6,7 @@
 #   run/tests/insider_test.sh                 every attack for some seconds
 #   run/tests/insider_test.sh --long a3 h2    these two, each for 20 s
 #   run/tests/insider_test.sh --short         one attack and one flood of a controller, without the bounds on latency and memory
-#   run/tests/insider_test.sh --stored        the attacks over MQTT, at a site with stored sessions
+#   run/tests/insider_test.sh --site          the attacks over MQTT, at a site
 #
 # tier: complete
 # needs: python openssl curl jq
@@ -25,15 +25,15 @@ MEMORY_MIB=512
 RESIDENT_MIB_MAX=$((MEMORY_MIB + 2 * 192 + 1))
 
 WANTED=()
-IS_STORED=false
+IS_SITE=false
 for argument in "$@"; do
     case $argument in
-        --stored) IS_STORED=true && WANTED+=(m{1..5}) ;;
+        --site) IS_SITE=true && WANTED+=(m{1..5}) ;;
         --long) ATTACK_S=20 ;;
         --short) WANTED+=(a5 c1) && export CHECK_BOUNDS=0 ;;
         a[1-9] | a10 | a12 | c[1-6] | g1 | g3 | h[12] | j[1-4] | l1 | m[1-5] | s1 | w1) WANTED+=("$argument") ;;
-        -h | --help) say 'usage: run/tests/insider_test.sh [--long|--short|--stored] [a1…a10|a12|c1…c6|g1|g3|h1|h2|j1…j4|l1|m1…m5|s1|w1]…' && exit 0 ;;
-        *) say 'usage: run/tests/insider_test.sh [--long|--short|--stored] [a1…a10|a12|c1…c6|g1|g3|h1|h2|j1…j4|l1|m1…m5|s1|w1]…' >&2 && exit 2 ;;
+        -h | --help) say 'usage: run/tests/insider_test.sh [--long|--short|--site] [a1…a10|a12|c1…c6|g1|g3|h1|h2|j1…j4|l1|m1…m5|s1|w1]…' && exit 0 ;;
+        *) say 'usage: run/tests/insider_test.sh [--long|--short|--site] [a1…a10|a12|c1…c6|g1|g3|h1|h2|j1…j4|l1|m1…m5|s1|w1]…' >&2 && exit 2 ;;
     esac
 done
 need_binary
@@ -49,9 +49,9 @@ B=region-b-broker-b
 # Attackers have the lowest priority, and begin late with TLS.
 export GLOCAL_MEMORY_BYTES=$((MEMORY_MIB << 20)) GLOCAL_NATS_TLS_FIRST_MS=1500
 sed '/^name = "region-a\/broker-a"/a nats_ws_port = 8081\nmqtt_port = 8883' "$REPO/mesh-configs/two-region/fabric.toml" >"$MESH_DIR/plan.toml"
-if $IS_STORED; then
+if $IS_SITE; then
     site='[[tenant.site]]\nname = "a"\nbroker = "region-a/broker-a"'
-    sed -i -e '1i mqtt = { stored = true }' -e "/^id = \"tenantB\"/,/^home/ { /^home/a $site" -e '}' "$MESH_DIR/plan.toml"
+    sed -i -e "/^id = \"tenantB\"/,/^home/ { /^home/a $site" -e '}' "$MESH_DIR/plan.toml"
 fi
 "$REPO/run/mesh-up.sh" --dir "$MESH_DIR" --plan "$MESH_DIR/plan.toml" --dynamic >"$MESH_DIR/up.log" ||
     die 'the mesh did not start' "$(cat "$MESH_DIR/up.log")"

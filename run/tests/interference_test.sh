@@ -10,7 +10,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 usage() {
     cat <<'END'
-usage: run/tests/interference_test.sh [--short] [--stored] [--seeds SEED|FIRST..END] [--minutes N] [--rounds N] [--steps N,N…] [--verbose]
+usage: run/tests/interference_test.sh [--short] [--seeds SEED|FIRST..END] [--minutes N] [--rounds N] [--steps N,N…] [--verbose]
 
 Each seed gives an actor and its steps in NATS, the native protocol, HTTP and MQTT. Seven seeds in a row have four shapes of rules, and
 a guest with each kind of grant. One of the two runs of a seed has its rules in the form for fleets.
@@ -21,7 +21,6 @@ get the same answers. docs/reference/security.md lists what a store cannot hide.
   --minutes   begin no seed after this time
   --rounds    rounds of each seed, with about 35 steps each (8). A guest has half as many
   --short     two rounds
-  --stored    the plan stores MQTT sessions
   --steps     take only these steps, to find the cause of a difference
   --verbose   print each step with its answers
 
@@ -37,11 +36,9 @@ FIRST=$TEST_SEED
 END=$((FIRST + SEEDS_OF_FABRIC))
 DEADLINE=
 OPTIONS=()
-IS_STORED=false
 while [ $# -gt 0 ]; do
     case $1 in
         --short) OPTIONS+=(--rounds 2) ;;
-        --stored) IS_STORED=true ;;
         --verbose) OPTIONS+=("$1") ;;
         --rounds | --steps) OPTIONS+=("$1" "${2:?"$1 needs a value"}") && shift ;;
         --minutes) DEADLINE=$((SECONDS + 60 * ${2:?"$1 needs a value"})) && shift ;;
@@ -62,7 +59,7 @@ PROGRAM=(python3 "$REPO/tests/interference")
 
 # print_plan FIRST END
 print_plan() {
-    printf 'fabric = "twins"\noperator = "operator"\nmqtt = { stored = %s }\n[[region]]\nname = "site"\n' "$IS_STORED"
+    printf 'fabric = "twins"\noperator = "operator"\n[[region]]\nname = "site"\n'
     printf '[[node]]\nname = "site/%s"\nrole = "%s"\nnats_port = 0\nhttp_port = 0\nmqtt_port = 0\n' hub region plant agent
     printf '[[edge]]\nname = "plant-hub"\ndial = "site/plant"\naccept = "site/hub"\ntenants = ["*"]\n'
     "${PROGRAM[@]}" --plan "$@"

@@ -11,11 +11,11 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 usage() {
     cat <<'END'
-usage: run/tests/memory_limit_test.sh [--short] [--stored] [--threads N] [FLOOD[+FLOOD…][@TENANTS]…]
+usage: run/tests/memory_limit_test.sh [--short] [--mqtt] [--threads N] [FLOOD[+FLOOD…][@TENANTS]…]
 
   --short      the refusals and one flood with little memory, without the bound on the process's memory
   --threads N  only this number of threads, instead of 2 and then 16
-  --stored     the plan stores the sessions of MQTT, and only its floods run
+  --mqtt       only the floods of MQTT
   FLOOD        only these floods of tests/insider/memory*.py; those joined by + run at the same time
   TENANTS      number of hostile tenants, from 2 (the default) to 16
 
@@ -31,20 +31,16 @@ KEPT_PERCENT_MAX=25
 THREADS=(2 16)
 FLOOD_S=${FLOOD_S:-4}
 FLOODS=()
-IS_STORED=false
 while [ $# -gt 0 ]; do
     case $1 in
         --short) MEMORY_MIB=16 THREADS=(2) FLOOD_S=1 FLOODS=(subscriptions large) CHECK_BOUNDS=0 ;;
-        --stored) IS_STORED=true ;;
+        --mqtt) FLOODS=(mqtt_readers mqtt_unanswered mqtt_wills mqtt_parked mqtt_filters mqtt_exchanges mqtt_retained mqtt_unanswered@16) ;;
         --threads) THREADS=("${2:?$(usage)}") && shift ;;
         -*) usage >&2 && exit 2 ;;
         *) FLOODS+=("$1") ;;
     esac
     shift
 done
-if $IS_STORED && [ ${#FLOODS[@]} -eq 0 ]; then
-    FLOODS=(mqtt_readers mqtt_unanswered mqtt_wills mqtt_parked mqtt_filters mqtt_exchanges mqtt_retained mqtt_unanswered@16)
-fi
 # One broker gets all floods, so memory that does not return adds up.
 [ ${#FLOODS[@]} -gt 0 ] || FLOODS=(
     idle subscriptions beginnings large websockets answers refusals readers tiny crowd publishers backlogs rounded bursts singles largest handshakes
@@ -76,7 +72,6 @@ RUNNING=$MESH_DIR/run/running
 # One tenant can reserve a quarter of the memory, at 40 KiB for each session, and the next one half as much.
 SESSIONS=$(((MEMORY_MIB << 10) / 4 / 40))
 sed 's/^broker_port = .*/&\nnats_port = 4222\nnats_ws_port = 8080\nhttp_port = 8443\nmqtt_port = 8883/' "$REPO/mesh-configs/single.fabric.toml" >"$MESH_DIR/plan.toml"
-sed -i "1i mqtt = { stored = $IS_STORED }" "$MESH_DIR/plan.toml"
 plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
 
 add_tenants() {
@@ -165,7 +160,7 @@ has_connected() {
         # These sessions reserve five times as much.
         http_* | quic_*) [ "$2" -ge $((SESSIONS / 5)) ] ;;
         # A will is reserved, too, and a store has a second copy of it.
-        mqtt_wills) if $IS_STORED; then [ "$2" -ge $((SESSIONS / 5)) ]; else [ "$2" -ge $((SESSIONS / 3)) ]; fi ;;
+        mqtt_wills) [ "$2" -ge $((SESSIONS / 5)) ] ;;
         *) [ "$2" -ge "$SESSIONS" ] ;;
     esac
 }

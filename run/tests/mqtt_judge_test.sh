@@ -44,7 +44,7 @@ type -P mosquitto >/dev/null || die 'Mosquitto is missing' 'run/test.sh installs
 temporary_mesh mqtt-judge
 
 print_plan() {
-    printf 'fabric = "devices"\noperator = "operator"\nmqtt = { stored = true }\n[[region]]\nname = "site"\n'
+    printf 'fabric = "devices"\noperator = "operator"\n[[region]]\nname = "site"\n'
     printf '[[node]]\nname = "site/%s"\nrole = "%s"\nnats_port = 0\nmqtt_port = 0\n' hub region plant agent
     printf '[[edge]]\nname = "plant-hub"\ndial = "site/plant"\naccept = "site/hub"\ntenants = ["*"]\n'
     # The payloads are padded with spaces. Compressed, they would not fill a slow link.

@@ -10,7 +10,7 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 usage() {
     cat <<'END'
-usage: run/tests/mqtt_test.sh [--short] [--stored] [--sequences N] [--rounds N] [--devices N] [--only CHECK[,CHECK…]]
+usage: run/tests/mqtt_test.sh [--short] [--sequences N] [--rounds N] [--devices N] [--only CHECK[,CHECK…]]
 
 Tests mosquitto_pub, mosquitto_sub, paho-mqtt, MQTT.js and a bridge of Mosquitto; devices beside NATS, HTTP, streams and rules; bad packets,
 TLS 1.2, small libraries of TLS, and other tenants. It starts its own Mosquitto on a free port. It needs a C compiler, and Debian's packages
@@ -20,7 +20,6 @@ mosquitto, mosquitto-clients, libbearssl-dev, libmbedtls-dev and libwolfssl-dev.
   --rounds N      cuts and kills of the site, through which no acknowledged reading may be lost (3)
   --devices N     devices of one fleet, which connect one after the other (10)
   --short         one round and one sequence
-  --stored        the plan stores the sessions
   --only          runs these checks, which are named as their functions
 
 TEST_SEED is the seed of the first sequence. KEEP=1 keeps the logs.
@@ -30,12 +29,10 @@ END
 }
 
 OPTIONS=()
-IS_STORED=false
 DEVICES=10
 while [ $# -gt 0 ]; do
     case $1 in
         --short) OPTIONS+=(--rounds 1 --sequences 1) ;;
-        --stored) IS_STORED=true ;;
         --devices) DEVICES=${2:?"$1 needs a value"} && shift ;;
         --sequences | --rounds | --only) OPTIONS+=("$1" "${2:?"$1 needs a value"}") && shift ;;
         -h | --help) usage && exit 0 ;;
@@ -55,26 +52,25 @@ temporary_mesh mqtt
 
 print_plan() {
     local ports='nats_port = 0\nnats_ws_port = 0\nhttp_port = 0\nmqtt_port = 0'
-    printf 'fabric = "devices"\noperator = "operator"\nresigner = "site/hub"\nmqtt = { stored = %s }\n[[region]]\nname = "site"\n' "$IS_STORED"
+    printf 'fabric = "devices"\noperator = "operator"\nresigner = "site/hub"\n[[region]]\nname = "site"\n'
     printf '[[node]]\nname = "site/hub"\nrole = "region"\n%b\n' "$ports"
     printf '[[node]]\nname = "site/plant"\nrole = "agent"\n%b\nsingle_port = %d\n' "$ports" "$(free_ports 1)"
     printf '[[edge]]\nname = "plant-hub"\ndial = "site/plant"\naccept = "site/hub"\ntenants = ["*"]\n'
     printf '[[tenant]]\nid = "%s"\nregions = ["site"]\nhome = "site/hub"\n' beta acme
     printf '[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n'
     printf '[[agent]]\nname = "%s"\nregion = "site"\ntenant = "acme"\n' app press meter gateway guest thief
-    printf '[[tenant]]\nid = "small"\nregions = ["site"]\nhome = "off"\nsessions_max = 2\n'
+    printf '[[tenant]]\nid = "small"\nregions = ["site"]\nhome = "site/hub"\nsessions_max = 2\n'
     printf '[[tenant]]\nid = "tight"\nregions = ["site"]\nhome = "site/hub"\nstream_bytes = "100 KiB"\n'
-    printf '[[tenant]]\nid = "late"\nregions = ["site"]\nhome = "site/hub"\nmqtt = { stored = false, session_expiry = "1 day" }\n'
+    printf '[[tenant]]\nid = "late"\nregions = ["site"]\nhome = "site/hub"\n'
     printf '[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n'
     printf '[[agent]]\nname = "%s"\nregion = "site"\ntenant = "late"\n' app reader thief
-    printf '[[tenant]]\nid = "busy"\nregions = ["site"]\nhome = "site/hub"\nmqtt = { stored = false, session_expiry = "2 days" }\n'
-    printf '[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n'
-    printf '[[tenant]]\nid = "held"\nregions = ["site"]\nhome = "site/hub"\nstream_bytes = "1 MiB"\nmqtt = { stored = true }\n'
+    printf '[[tenant]]\nid = "held"\nregions = ["site"]\nhome = "site/hub"\nstream_bytes = "1 MiB"\n'
     printf 'administrators = ["site/admin"]\n[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n'
     printf '[[agent]]\nname = "%s"\nregion = "site"\ntenant = "held"\n' admin app press
-    printf '[[tenant]]\nid = "roomy"\nregions = ["site"]\nhome = "site/hub"\nmqtt = { stored = true }\n'
-    printf '[[tenant]]\nid = "%s"\nregions = ["site"]\nhome = "site/hub"\nstream_bytes = "16 MiB"\nmqtt = { stored = %s }\n' kept true plain false
-    printf '[[agent]]\nname = "app"\nregion = "site"\ntenant = "%s"\n' beta small tight busy roomy kept plain
+    printf '[[tenant]]\nid = "roomy"\nregions = ["site"]\nhome = "site/hub"\n'
+    printf '[[tenant]]\nid = "%s"\nregions = ["site"]\nhome = "site/hub"\nstream_bytes = "16 MiB"\n' kept plain
+    printf '[[tenant]]\nid = "bare"\nregions = ["site"]\n'
+    printf '[[agent]]\nname = "app"\nregion = "site"\ntenant = "%s"\n' beta small tight bare roomy kept plain
     printf '[[rule]]\ntenant = "acme"\nagent = "guest"\neffect = "deny"\naccess = "%s"\nfilter = "rules.closed"\n' read write
     printf '[[tenant]]\nid = "%s"\nregions = ["site"]\nhome = "site/hub"\n[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n' fleet wide
     printf '[[agent]]\nname = "%s"\nregion = "site"\ntenant = "%s"\n' app wide app fleet press-1 fleet press-2 fleet
@@ -87,6 +83,6 @@ print_plan >"$MESH_DIR/plan.toml"
 plan_with_free_ports "$MESH_DIR/plan.toml" >"$MESH_DIR/fabric.toml"
 make_fabric
 
-export DEVICES IS_STORED MESH_BIN MESH_DIR GLOCAL_CONFIG_DIR=$MESH_DIR/contexts
+export DEVICES MESH_BIN MESH_DIR GLOCAL_CONFIG_DIR=$MESH_DIR/contexts
 checks "$REPO/tests/clients/mqtt/.venv/bin/python" -B "$REPO/tests/mqtt" "${OPTIONS[@]}"
 summary

@@ -9,10 +9,9 @@ import itertools
 import json
 import random
 import re
-import struct
 
 import vocabulary as words
-from sessions import Message, encode_headers
+from sessions import Message
 from support.chance import some
 from support.side import HOUR_NS
 from vocabulary import CLAIMS, DISGUISED, FILTERS, FORBIDDEN, HEADERS, OWN, PAST, RETAINED, SUBJECTS, TARGETS, WRITABLE
@@ -63,10 +62,6 @@ class Step:
         return f"{self.number}: {self.protocol} at {self.broker}, {self.do} " + ascii("; ".join(texts))[1:-1].replace(
             "\\'", "'"
         )
-
-
-def sized(*parts):
-    return "".join(struct.pack(">I", len(part)).decode("latin-1") + part for part in parts)
 
 
 class Generator:
@@ -173,11 +168,6 @@ class Generator:
             body["no_wait"] = True
         elif verb.startswith("ACK"):
             body = self.deal(words.ANSWERS)
-        elif verb.endswith("RETAIN"):
-            block = encode_headers(self.settings(HEADERS, [0, 1, 2])).decode("latin-1")
-            body = "\0" * 4 + sized(self.pick(["open.a", "secret.a", "secret.b"]), block, self.pick(["", "actor"]))
-        elif verb.endswith("PAGE"):
-            body = "\x01" + "\0" * 8 + "\x7f" * 8 + self.pick([">", "*.a", "secret.a", "open.>"])
         store = "plant" if stream in ("local", "readings", "near") else self.mostly(["home"], ["plant"])
         return [self.request(store, name, body, self.settings(HEADERS, [0, 0, 0, 1]))]
 

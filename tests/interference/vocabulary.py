@@ -291,8 +291,6 @@ VERBS = {
     "API.MIGRATE.UNFINISHED.{stream}": MIGRATION,
     "API.MIGRATE.OPEN.{stream}": MIGRATION,
     "API.GLOCAL.COPY.{stream}": {},
-    "API.GLOCAL.MQTT.RETAIN": {},
-    "API.GLOCAL.MQTT.PAGE": {},
     "API.GLOCAL.MQTT.SESSION": {},
     "MQTT.SESSION": {},
     "API.GLOCAL.ASK.site.plant": {"ask": ["site", "usage", "brokers"]},

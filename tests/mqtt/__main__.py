@@ -7,6 +7,7 @@ import os
 import random
 import sys
 
+import defaults
 import differential
 import ending
 import fleets
@@ -40,7 +41,7 @@ async def main():
         fleets.whole_fleet: [int(os.environ["DEVICES"])],
         **{function: [] for function in wills.ALL},
         guards.revocation: [],
-        **{function: [] for function in [*stored.ALL, *ending.ALL, *limits.ALL]},
+        **{function: [] for function in [*defaults.ALL, *stored.ALL, *ending.ALL, *limits.ALL]},
         outage.cut_and_kill: [random.Random(seed), arguments.rounds],
     }
     known = [function.__name__ for function in [*TOGETHER, *alone]]

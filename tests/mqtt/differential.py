@@ -12,7 +12,6 @@ import json
 import random
 
 from paho.mqtt.client import topic_matches_sub
-from plan import IS_STORED
 from support.mosquitto import mosquitto
 from support.packets import Message
 from support.polling import PATIENCE_SECONDS, until
@@ -70,7 +69,7 @@ class Generator:
         # A persistent session stays at its broker, which is a documented difference.
         if clean or not client.is_persistent:
             # A clean start ends no stored session at another store.
-            if not (IS_STORED and client.is_persistent):
+            if not client.is_persistent:
                 client.broker = self.chance.randrange(2)
             client.filters.clear()
         client.level = self.chance.choice([4, 5])

@@ -258,16 +258,19 @@ async def session_limit(fabric):
 
         await until(f"the tenant has {connected} connected and {parked} parked sessions", has_them)
 
-    async def connected(name, level=4):
+    async def connected(name):
         async def attempt():
             # A place is free only a moment after its connection has ended.
-            device = await (await broker.open(level, "small/app")).connect(name, clean=False)
+            device = await broker.open(5, "small/app")
+            # The session stays in memory while its will is delayed.
+            will = Message("parked", b"", properties={"will_delay": 600})
+            await device.connect(name, clean=False, will=will, properties={"session_expiry": 600})
             return device.connack.codes == (0,) and device
 
         return await until(f"{name} is connected", attempt)
 
     for name in ("first", "second", "third"):
-        await (await connected(name)).leave()
+        await (await connected(name)).vanish()
     await settled(0, 2)
     same(await broker.count("parkings_refused_total"), 1, "the sessions that were not parked")
     require("parked" in await broker.command("status"), "the status has no parked sessions")

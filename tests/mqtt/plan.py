@@ -1,11 +1,7 @@
 """The two brokers that run/tests/mqtt_test.sh has planned."""
 
-import os
-
 from support.broker import Broker
 from support.fabric import Fabric
-
-IS_STORED = os.environ.get("IS_STORED") == "true"
 
 
 def planned_fabric():

@@ -3,7 +3,6 @@
 import asyncio
 import os
 
-from plan import IS_STORED
 from support.packets import Message
 from support.verdicts import same
 
@@ -51,8 +50,6 @@ async def retained_at(broker, topic):
 
 async def device_moves_in_a_cut(fabric):
     """a device that leaves a site in a cut for the home stays online at both stores"""
-    if not IS_STORED:
-        return "skipped without stored sessions"
     hub, plant = fabric.brokers
     watchers = [await broker.device(4, f"watcher-{broker.name}", "acme/app") for broker in fabric.brokers]
     for watcher in watchers:

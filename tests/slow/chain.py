@@ -62,7 +62,7 @@ def dialler_first(edge: Edge) -> Edge:
 def plan_of(layout: Layout) -> str:
     count = len(layout.names) * (len(PORT_SETTINGS) + 1)
     ports = iter(range(20000, 20000 + count) if layout.has_namespace else shell(f"free_ports {count}").split())
-    lines = ['fabric = "slow"', 'operator = "operator"', "mqtt = { stored = true }"]
+    lines = ['fabric = "slow"', 'operator = "operator"']
     for name in layout.names:
         role = "global" if name in GLOBALS else "region"
         lines += ["[[region]]", f'name = "{name}"', "[[node]]", f'name = "{name}/broker"', f'role = "{role}"']

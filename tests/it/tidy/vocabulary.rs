@@ -36,7 +36,7 @@ fn the_test_of_interference_has_every_verb_setting_and_header() {
             .iter()
             .any(|name| name.eq_ignore_ascii_case(header) || (header.ends_with('-') && name.starts_with(header)))
     };
-    let known_verbs = ["STREAM.MSG.GET", "STREAM.LIST", "UNPIN", "API.GLOCAL.MQTT.RETAIN", "+TERM"];
+    let known_verbs = ["STREAM.MSG.GET", "STREAM.LIST", "UNPIN", "API.GLOCAL.MQTT.SESSION", "+TERM"];
     let known_settings = ["republish", "deliver_subject", "opt_start_seq", "multi_last", "glocal.dead_letter"];
     let breaches = [
         lacking(&sources, verbs, &known_verbs, has_verb),

@@ -39,8 +39,7 @@ class Plan:
     is_audited: bool = True
 
     def text(self):
-        mqtt = ", ".join(filter(None, ["stored = true", self.mqtt]))
-        lines = ['fabric = "devices"', 'operator = "operator"', f"mqtt = {{ {mqtt} }}", '[[region]]\nname = "site"']
+        lines = ['fabric = "devices"', 'operator = "operator"', f"mqtt = {{ {self.mqtt} }}", '[[region]]\nname = "site"']
         for name in self.brokers:
             role = "region" if name == "hub" else "agent"
             lines.append(

@@ -38,10 +38,8 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["resigner", "name of a `[[node]]`, or `\"off\"`", "the first broker of the highest role",
          "Broker that [renews the bundle](renewal.md#renew-the-bundle). This broker gets a key that can sign any rule. \
           The default does not apply to an existing fabric that was created without a re-signer."],
-        ["mqtt", "table", "`{ stored = false }`",
-         "With `stored = true`, homes and sites [keep MQTT sessions on disk](../develop/mqtt.md#stored-sessions). The \
-          table's other settings are \
-          [the limits for these sessions and for retained messages](mqtt-queues.md#queue-limits)."],
+        ["mqtt", "table", "none",
+         "[Limits of MQTT sessions and retained messages](mqtt-queues.md#queue-limits) for all tenants."],
     ]),
     ("region", "A region is a place or a group of places. Each region has its own CA.", &[
         ["name", "name", REQUIRED, "Name of the region, and `OU=` in its certificates."],
