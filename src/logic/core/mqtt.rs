@@ -11,6 +11,7 @@ use crate::name::{Class, INBOX_TOKEN, Label, QueueGroup, RawFilter};
 
 pub mod expiry;
 pub mod message;
+pub mod share;
 pub mod stored;
 
 /// Name of the stream with a tenant's retained messages.

@@ -186,8 +186,6 @@ pub const MQTT_WILL_CONFIRM_MS_MAX: u64 = 1_000;
 /// Interval at which a session polls the edges while a will waits, in milliseconds. Polling is needed because edges
 /// wake no session.
 pub const MQTT_WILL_POLL_MS: u64 = 10;
-/// Maximum number of queued messages of a parked session, as in Mosquitto.
-pub const MQTT_PARKED_MESSAGES_MAX: usize = 1_000;
 
 /// Size of the frames of one lane of a bridge that wait for processor time, in bytes with their bookkeeping. Above it
 /// data frames are dropped. A tenant sends as much in some milliseconds.

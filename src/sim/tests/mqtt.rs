@@ -8,7 +8,7 @@ use glocal_wire::mqtt::{Qos, Version};
 
 use self::device::Device;
 use self::fabric::Fabric;
-use self::guarantees::{Fate, Published, check_messages, check_values};
+use self::guarantees::{Fate, Published, SHARE, check_jobs, check_messages, check_values};
 use crate::graph;
 use crate::oracle::Violation;
 use crate::plan::Plan;
@@ -73,6 +73,13 @@ impl Fabric {
             let subscription = (*random.pick(&FILTERS).unwrap(), *random.pick(&[Qos::One, Qos::Two]).unwrap());
             device.subscription = random.chance(70).then_some(subscription);
             fabric.add(device);
+        }
+        for _ in 0..fabric.world.random.below(4) {
+            let random = &mut fabric.world.random;
+            let number = u32::try_from(fabric.devices.len()).unwrap();
+            let mut worker = Device::new(number, *random.pick(&stores).unwrap(), Version::V3);
+            worker.subscription = Some((SHARE, *random.pick(&[Qos::One, Qos::Two]).unwrap()));
+            fabric.add(worker);
         }
         Ok((fabric, start))
     }
@@ -210,6 +217,7 @@ impl Fabric {
         self.add_probes();
         self.rest(|_| false)?;
         check_values(&self.devices, self.devices.last().unwrap())?;
+        check_jobs(&self.devices)?;
         self.devices.iter().map(|device| check_messages(&self.devices, device)).sum()
     }
 }

@@ -216,6 +216,8 @@ async fn a_device_of_another_region_is_refused_where_no_edge_leads_to_its_stream
     let fabric = Fabric::shaped(&Shape { edge_tenants: ["\"*\"", "\"tenantB\""], ..Shape::default() });
     let with_home = |plan: String, id: &str| plan.replace(id, &format!("{id}\nhome = \"{GLOBAL}\""));
     fabric.edit_plan(|plan| ["id = \"tenantA\"", "id = \"tenantB\""].into_iter().fold(plan, with_home));
+    let name = format!("name = \"{REGION_B}\"");
+    fabric.edit_plan(|plan| plan.replace(&name, &format!("{name}\nmqtt_port = 8883")));
     let broker = Process::start_with(&fabric, REGION_B, &[("mqtt_port", "0")], &[]);
     // The edge of tenantB is only down, and anna is at the broker of her own region.
     for (agent, expected) in [("alice", SERVER_UNAVAILABLE), ("bob", 0), ("anna", 0)] {

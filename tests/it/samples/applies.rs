@@ -6,7 +6,7 @@ use glocal_fabric::{Action, Applied, Plan, apply_at, bundle};
 use super::{Sample, V0_1_EARLY, V0_6};
 
 /// The settings with which the upgrade steps keep the limits of the releases up to 0.11.0.
-const FORMER_MQTT_DEFAULTS: &str = "{ stored = true, session_expiry = '30 days', backlog_bytes = '64 MiB', \
+const FORMER_MQTT_DEFAULTS: &str = "{ session_expiry = '30 days', backlog_bytes = '64 MiB', \
                                     backlog_messages = 100000, retained_agent_percent = 25 }";
 
 impl Sample {
@@ -42,6 +42,8 @@ fn an_unchanged_plan_gives_the_same_rules_above_the_renewals() {
         }
         // Releases up to 0.6.0 have not given these to brokers with an mqtt_port.
         differences.retain(|line| !(line.starts_with("+ ") && line.contains("CA certificate of region")));
+        // Releases up to 0.11.0 have given no home to the tenants of such a broker.
+        differences.retain(|line| !(plan.contains("mqtt_port") && line.contains("streams: none -> on global/hub")));
         assert_eq!(differences, [""; 0], "{}", sample.release);
         assert!(sample.apply(&plan).is_unchanged());
     }

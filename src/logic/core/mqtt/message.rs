@@ -8,6 +8,9 @@ use bytes::{Buf as _, BufMut as _};
 /// Header of a live copy that some MQTT sessions must ignore, because they get the message from a session store.
 pub const QUEUED_HEADER: &str = "Glocal-Mqtt-Queued";
 
+/// First line of a header block.
+const VERSION_LINE: &[u8] = b"NATS/1.0\r\n";
+
 // Bits in the flags byte of an encoded message.
 const QOS_MASK: u8 = 0b11;
 const WILL: u8 = 1 << 2;
@@ -158,18 +161,33 @@ pub struct Mark {
 /// followed by `<session>.<id>` in hex digits.
 #[must_use]
 pub fn marked(block: &[u8], Mark { receivers, session, id }: Mark) -> Vec<u8> {
-    let start = block.strip_suffix(b"\r\n").unwrap_or(b"NATS/1.0\r\n");
     let letter = if receivers == StoredReceivers::All { 'a' } else { 'p' };
-    [start, format!("{QUEUED_HEADER}: {letter}{session:x}.{id:x}\r\n\r\n").as_bytes()].concat()
+    with_last_header(block, format_args!("{QUEUED_HEADER}: {letter}{session:x}.{id:x}"))
+}
+
+pub(super) fn with_last_header(block: &[u8], line: std::fmt::Arguments<'_>) -> Vec<u8> {
+    let start = block.strip_suffix(b"\r\n").unwrap_or(VERSION_LINE);
+    [start, format!("{line}\r\n\r\n").as_bytes()].concat()
+}
+
+/// Reverses [`with_last_header`].
+pub(super) fn without_last_header(block: &[u8]) -> Option<Vec<u8>> {
+    let start = block.get(..last_line_offset(block.strip_suffix(b"\r\n\r\n")?)?)?;
+    Some(if start == VERSION_LINE { Vec::new() } else { [start, b"\r\n"].concat() })
+}
+
+/// Returns the value of the last header of a block, if it has this name.
+#[inline]
+pub(super) fn last_header<'b>(block: &'b [u8], name: &str) -> Option<&'b [u8]> {
+    let lines = block.strip_suffix(b"\r\n\r\n")?;
+    lines.get(last_line_offset(lines)?..)?.strip_prefix(name.as_bytes())?.strip_prefix(b": ")
 }
 
 /// Returns the mark of a live copy.
 #[inline]
 #[must_use]
 pub fn mark_of(block: &[u8]) -> Option<Mark> {
-    let lines = block.strip_suffix(b"\r\n\r\n")?;
-    let last = lines.get(last_line_offset(lines)?..)?;
-    let (letter, numbers) = last.strip_prefix(QUEUED_HEADER.as_bytes())?.strip_prefix(b": ")?.split_first()?;
+    let (letter, numbers) = last_header(block, QUEUED_HEADER)?.split_first()?;
     let (session, id) = std::str::from_utf8(numbers).ok()?.split_once('.')?;
     let receivers = if *letter == b'a' { StoredReceivers::All } else { StoredReceivers::Persistent };
     Some(Mark { receivers, session: u64::from_str_radix(session, 16).ok()?, id: u64::from_str_radix(id, 16).ok()? })

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::message::Message;
 pub use super::message::StoredReceivers;
+use super::share::ShareId;
 use crate::count::Drop as DropReason;
 use crate::jetstream::ApiError;
 use crate::name::{Class, RawFilter};
@@ -61,6 +62,11 @@ impl Interest {
     pub const PEER: Self = Self(2);
     /// A persistent session at another store subscribes with QoS 1 or 2.
     pub const PERSISTENT_AT_PEER: Self = Self(4);
+    /// Only for the filter of a [share](super::share): one of its members is connected. [`Self::HERE`] and
+    /// [`Self::PEER`] then say where the members are.
+    pub const CONNECTED: Self = Self(8);
+    /// Another store gets all topics, and so makes the jobs for the shares that this store does not know.
+    pub const ALL_AT_PEER: Self = Self(16);
 
     /// Returns true if the sets have a common member.
     #[must_use]
@@ -90,7 +96,8 @@ pub struct Subscription {
     /// Filter as the client wrote it.
     pub text: Box<str>,
     /// Filters for the subjects that the subscription matches and that the client may read. A filter with a leading
-    /// wildcard is last. A shared subscription has no filters, because it receives only live copies.
+    /// wildcard is last. Those of a shared subscription have [its prefix](ShareId::prefixed). It has none if it receives
+    /// only live copies.
     pub filters: Box<[RawFilter]>,
     /// Byte of options, as in a `SUBSCRIBE` of MQTT 5.
     pub options: u8,
@@ -185,6 +192,8 @@ pub struct Publish {
     pub here: StoredReceivers,
     /// Receivers at other stores.
     pub elsewhere: StoredReceivers,
+    /// Shares of which one persistent member gets the message.
+    pub jobs: Box<[ShareId]>,
     /// Key of the publisher's session, if the publisher is an MQTT client.
     pub key: Option<Arc<str>>,
     /// Present if the message has QoS 2 and the session is persistent. The store detects retransmissions until the id

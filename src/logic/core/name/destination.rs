@@ -107,6 +107,8 @@ impl ClassSet {
     /// The acknowledged classes. A filter has one class or all, so between brokers this set marks subscribers that may
     /// lose messages.
     pub const RELIABLE: Self = Self(Self::one(Class::Ctrl).0 | Self::one(Class::Bulk).0);
+    /// The other classes.
+    pub const UNRELIABLE: Self = Self::RELIABLE.complement();
 
     /// Returns the other classes. The set must not have all of them.
     pub(crate) const fn complement(self) -> Self {

@@ -185,6 +185,12 @@ impl Filter {
     pub fn with_sender(self, wants_sender: bool) -> Self {
         Self { wants_sender, ..self }
     }
+
+    /// Returns the filter for these classes instead of its own.
+    #[must_use]
+    pub fn in_classes(self, classes: ClassSet) -> Self {
+        Self { classes, ..self }
+    }
 }
 
 fn parse_tenant(token: &[u8]) -> Result<TenantPattern, NameError> {

@@ -150,7 +150,7 @@ pub struct QueueGroup(Arc<Box<str>>);
 
 impl QueueGroup {
     /// Returns a group that is reserved for the broker. The name is not validated.
-    pub(crate) fn reserved(name: &'static str) -> Self {
+    pub(crate) fn reserved(name: &str) -> Self {
         Self(Arc::new(Box::from(name)))
     }
 

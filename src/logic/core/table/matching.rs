@@ -16,13 +16,15 @@ use super::group::{GroupMatch, RemoteMembers};
 use super::leaf::{Leaf, RemoteInterest, SubKey, key};
 use super::trie::{Bookmark, Visitor};
 use super::withheld::{Withheld, Withholding};
-use super::{FarStreams, REMEMBERED, Resync, Table, Unreached};
+use super::{FarStreams, REMEMBERED, Resync, Shares, Table, Unreached};
 use crate::access::bundle::Section;
 use crate::access::identity::Role;
 use crate::deny::Deny;
 use crate::home::{HomeGroup, escapes_wildcard, may_be_stored};
 use crate::limits::{WORK_DROPPED, WORK_FOUND, WORK_FOUND_MEMBER, WORK_TABLE_NODE};
 use crate::mesh::routes::{BrokerIndex, EdgeTargets, Routes};
+use crate::mqtt::ESCAPED_DOLLAR;
+use crate::mqtt::share::ShareId;
 use crate::mqtt::stored::Interest;
 use crate::name::{Class, ClassSet, NameForm, QueueGroup, RawName};
 use crate::queue::session::{SessionHandle, Subscription};
@@ -77,6 +79,8 @@ pub struct Match {
     pub homes: Vec<(Option<BrokerIndex>, HomeGroup)>,
     /// Interest of this broker's store of MQTT sessions.
     pub queued: Interest,
+    /// MQTT shared subscriptions with persistent members, in a reliable class.
+    pub shares: Option<Box<Shares>>,
     /// True if this broker has not read the subjects of its streams yet, so that [`Self::homes`] lists this broker
     /// whatever the name is.
     pub is_unopened: bool,
@@ -118,7 +122,7 @@ impl Match {
     #[must_use]
     pub fn has_receiver(&self) -> bool {
         let is_stored = !self.homes.is_empty() || self.is_stored_far || self.queued != Interest::NONE;
-        let is_wanted_here = !self.sessions.is_empty() || !self.groups.is_empty();
+        let is_wanted_here = !self.sessions.is_empty() || !self.groups.is_empty() || self.shares.is_some();
         let is_missed = self.unreached.as_ref().is_some_and(|unreached| !unreached.known.is_empty());
         is_stored || is_wanted_here || is_missed || !self.edges.is_empty() || !self.missed.is_empty()
     }
@@ -144,6 +148,7 @@ impl Match {
         1 + self.subscriptions
             + self.sessions.len()
             + self.groups.len()
+            + self.shares.as_deref().map_or(0, Shares::len)
             + self.edges.len()
             + self.homes.len()
             + self.unresolved.len()
@@ -374,8 +379,7 @@ impl<'t> Search<'t> {
         if let [bits] = *sub.tag()
             && sub.session().principal().role() == Role::Internal
         {
-            self.found.matched.queued = self.found.matched.queued.with(Interest(bits));
-            return;
+            return self.add_session_store(sub, Interest(bits));
         }
 
         if !sub.classes().contains(self.class) {
@@ -390,6 +394,19 @@ impl<'t> Search<'t> {
         match sub.queue() {
             Some(name) => self.found.matched.update_group(name, |group| group.locals.push(Arc::clone(sub))),
             None => self.found.add_plain(sub),
+        }
+    }
+
+    fn add_session_store(&mut self, sub: &Subscription, interest: Interest) {
+        let matched = &mut self.found.matched;
+        match sub.queue().and_then(ShareId::of_stand_in) {
+            None => matched.queued = matched.queued.with(interest),
+            Some(share) if self.class.is_reliable() => {
+                let is_hidden = self.raw.as_str().starts_with(ESCAPED_DOLLAR)
+                    && matches!(sub.raw().tokens().next(), Some("*" | ">"));
+                matched.shares.get_or_insert_default().add_stand_in(share, interest, is_hidden);
+            }
+            Some(_) => {}
         }
     }
 
@@ -408,8 +425,16 @@ impl<'t> Search<'t> {
         if !self.table.routes.may_read(interest.broker, self.raw) {
             return;
         }
+        // The way through the stores outlasts an outage, so this broker's store takes the jobs if it can.
+        let share = interest.queue.as_ref().and_then(ShareId::of_stand_in);
+        if share.is_some_and(|share| self.found.matched.stands_in_for(share)) {
+            return;
+        }
         if !self.receives_class(interest.broker) {
             return self.note_unreached(interest);
+        }
+        if let Some(share) = share {
+            self.found.matched.shares.get_or_insert_default().add_far(share);
         }
 
         self.found.matched.responders |= !interest.observer;
@@ -522,6 +547,9 @@ impl<'t> Search<'t> {
         for group in &mut matched.groups {
             group.mark_candidates(routes);
         }
+        if let Some(shares) = &mut matched.shares {
+            shares.count_live_members(&matched.groups);
+        }
 
         // A target broker without a responder has only observers.
         brokers.sort_unstable();
@@ -584,6 +612,7 @@ impl Match {
             unresolved: Box::default(),
             homes: Vec::new(),
             queued: Interest::NONE,
+            shares: None,
             is_unopened: false,
             has_lost_streams: false,
             is_stored_far: false,

@@ -13,6 +13,8 @@ use glocal_core::hash::mix;
 use glocal_core::limits::WORK_FOUND;
 use glocal_core::mesh::routes::BrokerIndex;
 use glocal_core::mqtt::session_group;
+use glocal_core::mqtt::share::ShareId;
+use glocal_core::mqtt::stored::StoredReceivers;
 use glocal_core::name::{Class, Destination, QueueGroup, RawName};
 use glocal_core::queue::session::{SessionHandle, Subscription};
 use glocal_core::table::{Member, choose};
@@ -22,6 +24,7 @@ use glocal_core::time::Time;
 use crate::deliver::batch::Batch;
 use crate::deliver::health;
 use crate::deliver::publish::{TargetBroker, publish_to_broker, queue_for_broker};
+use crate::deliver::queued::queue_unawaited;
 use crate::limits::{WORK_DECISION, WORK_KEPT};
 use crate::message::Message;
 use crate::message::sender::Sender;
@@ -72,12 +75,12 @@ impl<'d> Device<'d> {
             && publish_to_broker(self.shared, self.session, table.routes(), target, &message, now, batch).is_ok()
     }
 
-    /// Gives a job to another member. Returns false if there is none. Unless the session `is_closing`, only a reachable
-    /// member that is not known to be parked counts.
+    /// Gives a job to another member. Returns false if there is none. The persistent members of an MQTT share are the
+    /// last choice.
     ///
     /// The message only moves within its tenant's memory, so it needs no capacity check. `turn` numbers the session's
     /// jobs from 1, and spreads the choice.
-    pub(crate) fn hand_on(self, job: Job<'_>, turn: u64, is_closing: bool, now: Time, batch: &mut Batch) -> bool {
+    pub(crate) fn hand_on(self, job: Job<'_>, turn: u64, now: Time, batch: &mut Batch) -> bool {
         let Self { shared, tenant, session, sender } = self;
         let Job { group, class, name, reply, headers, payload, ttl_ms } = job;
         let found = tenant.table().find(class, name, &tenant.section());
@@ -87,7 +90,10 @@ impl<'d> Device<'d> {
         let is_other = |sub: &Subscription| !sub.has_reached_max() && sub.session().id() != session.id();
         let health = |broker| health::of_path(shared, tenant, class, broker, now);
         let seed = mix(session.id()).wrapping_add(turn);
-        let member = found.group(group).and_then(|members| choose(members, seed, is_other, health));
+        let share = ShareId::of(group.as_str());
+        let member_of = |group| choose(found.group(group)?, seed, is_other, health).map(|member| (group, member));
+        let far_stand_ins = found.shares.as_ref().map(|_| share.stand_in_group());
+        let member = member_of(group).or_else(|| member_of(far_stand_ins.as_ref()?));
         let message = Message {
             reply,
             reply_token: if reply.is_empty() { None } else { Some(session.id()) },
@@ -101,13 +107,16 @@ impl<'d> Device<'d> {
         };
         batch.begin();
         match member {
-            Some(Member::Local(sub)) if is_closing || !sub.session().is_parked() => batch.deliver_to(sub, &message),
-            Some(Member::Remote(broker)) if is_closing || found.routes.hop(broker).is_some() => {
+            Some((_, Member::Local(sub))) => batch.deliver_to(sub, &message),
+            Some((group, Member::Remote(broker))) => {
                 let target = TargetBroker::member(broker, group);
                 queue_for_broker(shared, session, &found.routes, target, &message, now, batch);
                 true
             }
-            _ => false,
+            None => {
+                found.stands_in_for(share)
+                    && queue_unawaited(shared, &message, StoredReceivers::None, &[share], now).is_ok()
+            }
         }
     }
 

@@ -23,6 +23,7 @@ use glocal_core::home::HomeGroup;
 use glocal_core::inquiry::is_inquiry;
 use glocal_core::mesh::routes::{BrokerIndex, Routes};
 use glocal_core::mqtt::message::marked;
+use glocal_core::mqtt::share::ShareId;
 use glocal_core::mqtt::stored::StoredReceivers;
 use glocal_core::name::{Class, Destination};
 use glocal_core::queue::session::{Dialect, SessionHandle};
@@ -101,6 +102,8 @@ pub(crate) struct Progress {
     unqueued: Option<Queued>,
     /// Receivers of the copy that the session store was given.
     queued: Option<Queued>,
+    /// Shared subscriptions for which the session store has the message.
+    jobs: Box<[ShareId]>,
     /// Index of the current part.
     part: usize,
     /// Chosen members of the queue groups of this part.
@@ -127,6 +130,7 @@ impl Progress {
             earlier: ServedReceivers::default(),
             unqueued: None,
             queued: None,
+            jobs: Box::default(),
             part: 0,
             members: Members::new(),
             has_capacity: false,
@@ -222,7 +226,7 @@ pub(crate) fn publish(
         publish_to_home(publisher, &found.routes, home, message, progress, now, batch)?;
     }
     if progress.unqueued.is_some() {
-        publish_to_session_store(publisher, message, progress, now, batch)?;
+        publish_to_session_store(publisher, found, message, progress, now, batch)?;
     }
 
     // A store marks the wills that it publishes itself.
@@ -421,6 +425,7 @@ fn finish(message: &Message<'_>, progress: &mut Progress, batch: &mut Batch) -> 
 #[inline(never)]
 fn publish_to_session_store(
     publisher: &Publisher<'_>,
+    found: &Match,
     message: &Message<'_>,
     progress: &mut Progress,
     now: Time,
@@ -441,7 +446,10 @@ fn publish_to_session_store(
     // The wait must not end early if it includes the home's acknowledgement of its own copy.
     let may_end_early = queued.is_for_other_stores() && !progress.reached.pending;
     let ticket = part.map(|part| commits.add(part, may_end_early.then(|| message.tenant.key()), now));
-    if let Err(Full) = ingress.queue(message, queued, ticket, now) {
+    // The earlier attempt of a retransmission may have left any share to the store.
+    let seed = (!progress.earlier.subscribers).then(|| message.seed());
+    let jobs = if queued.has_jobs { found.jobs(seed) } else { Box::default() };
+    if let Err(Full) = ingress.queue(message, queued, &jobs, ticket, now) {
         if let Some(ticket) = ticket {
             commits.withdraw(ticket);
         }
@@ -451,6 +459,7 @@ fn publish_to_session_store(
     progress.reached.pending |= ticket.is_some();
     progress.unqueued = None;
     progress.queued = Some(queued);
+    progress.jobs = jobs;
     progress.local.stored_receivers = queued.here;
     if queued.is_wanted() {
         // A stored session may get the message long after all live copies have failed.

@@ -12,6 +12,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::home_broker::HomeBroker;
 use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::mqtt::message::{self, Mark, Writer, mark_of};
+use glocal_core::mqtt::share::ShareId;
 use glocal_core::mqtt::stored::{Interest, OpenId, Publish, Request, StoreState, StoredReceivers};
 use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::table::Match;
@@ -94,8 +95,13 @@ impl Ingress<'_> {
         match message.tenant.session_store() {
             state if self.is_prepared_for_other(state) => Plan::Undecided,
             StoreState::Off => Plan::Live,
-            _ if !is_for_sessions(message) => Plan::Live,
-            state => self.plan_at_store(state, message, found.queued),
+            _ if !has_topic(message) => Plan::Live,
+            // The store has queued a will that it publishes itself, except for shared subscriptions.
+            _ if marked_receivers(message) != StoredReceivers::None && found.has_jobs() => {
+                Plan::Queue(Queued { has_jobs: true, ..Queued::NOBODY })
+            }
+            _ if marked_receivers(message) != StoredReceivers::None => Plan::Live,
+            state => self.plan_at_store(state, message, found),
         }
     }
 
@@ -105,9 +111,10 @@ impl Ingress<'_> {
         self.session.dialect() == Dialect::Mqtt && self.mqtt.is_some() == (state == StoreState::Off)
     }
 
-    fn plan_at_store(&self, state: StoreState, message: &Message<'_>, interest: Interest) -> Plan {
-        let mut queued =
-            Queued { here: receivers_if(interest.has(Interest::HERE), StoredReceivers::Persistent), ..Queued::NOBODY };
+    fn plan_at_store(&self, state: StoreState, message: &Message<'_>, found: &Match) -> Plan {
+        let interest = found.queued;
+        let here = receivers_if(interest.has(Interest::HERE), StoredReceivers::Persistent);
+        let mut queued = Queued { here, has_jobs: found.has_jobs(), ..Queued::NOBODY };
         let is_awaited = self.number.is_some() && self.mqtt.is_some();
         match (state, self.mqtt) {
             // The store's own messages cannot wait for it.
@@ -119,7 +126,7 @@ impl Ingress<'_> {
                 queued = Queued {
                     here: StoredReceivers::Persistent,
                     elsewhere: receivers_if(self.is_retained_at_other_stores(mqtt, message), StoredReceivers::All),
-                    ..Queued::NOBODY
+                    ..queued
                 };
             }
             (StoreState::Opening, _) => return Plan::Undecided,
@@ -149,7 +156,10 @@ impl Ingress<'_> {
                 queued.elsewhere = receivers_if(interest.has(Interest::PERSISTENT_AT_PEER), StoredReceivers::All);
             }
             _ => {
-                count_unqueued(message, interest.has(Interest::HERE.with(Interest::PERSISTENT_AT_PEER)));
+                count_unqueued(
+                    message,
+                    queued.has_jobs || interest.has(Interest::HERE.with(Interest::PERSISTENT_AT_PEER)),
+                );
                 queued = Queued::default();
             }
         }
@@ -196,6 +206,7 @@ impl Ingress<'_> {
         &self,
         message: &Message<'_>,
         queued: Queued,
+        jobs: &[ShareId],
         ticket: Option<u64>,
         now: Time,
     ) -> Result<(), Full> {
@@ -216,6 +227,7 @@ impl Ingress<'_> {
             message: copy.encode().into(),
             here: receivers.here,
             elsewhere: receivers.elsewhere,
+            jobs: if receivers.has_jobs { jobs.into() } else { Box::default() },
             key: self.mqtt.map(|mqtt| Arc::clone(mqtt.key)),
             packet_id: self.mqtt.and_then(|mqtt| mqtt.packet_id),
             sent_at: now,
@@ -249,37 +261,53 @@ impl ArrivalPlan {
         let is_wanted = (state == StoreState::Opening
             || (state != StoreState::Off && found.queued.has(Interest::HERE)))
             && !message.groups_only
-            && is_for_sessions(message);
+            && has_topic(message)
+            && marked_receivers(message) == StoredReceivers::None;
         let is_degraded = state == StoreState::Degraded;
         let receivers =
             if is_wanted && !is_degraded { StoredReceivers::Persistent } else { ignoring_receivers(shared, message) };
         Self { receivers, is_wanted, is_degraded }
     }
 
-    /// Gives the session store its copy, if it needs one.
+    /// Gives the session store its copy, if it needs one. `jobs` are the shares that the sender has chosen it for.
     ///
     /// # Errors
     /// [`Full`].
     #[inline]
-    pub(crate) fn queue(self, shared: &Shared, message: &Message<'_>, now: Time) -> Result<(), Full> {
-        if !self.is_wanted {
+    pub(crate) fn queue(self, shared: &Shared, message: &Message<'_>, jobs: &[ShareId], now: Time) -> Result<(), Full> {
+        if !self.is_wanted && (jobs.is_empty() || !has_topic(message)) {
             return Ok(());
         }
         if self.is_degraded {
             count_unqueued(message, true);
             return Ok(());
         }
-        let publish = Publish {
-            message: copy_of(message, message.sender.credential()).encode().into(),
-            here: self.receivers,
-            elsewhere: StoredReceivers::None,
-            key: None,
-            packet_id: None,
-            sent_at: now,
-            follows_since: None,
-        };
-        shared.reliable.home.push_for_sessions(message, Request::Publish(publish), None, None, now)
+        queue_unawaited(shared, message, receivers_if(self.is_wanted, self.receivers), jobs, now)
     }
+}
+
+/// Gives the session store a copy that nobody waits for, for its own sessions and for these shares.
+///
+/// # Errors
+/// [`Full`].
+pub(crate) fn queue_unawaited(
+    shared: &Shared,
+    message: &Message<'_>,
+    here: StoredReceivers,
+    jobs: &[ShareId],
+    now: Time,
+) -> Result<(), Full> {
+    let publish = Publish {
+        message: copy_of(message, message.sender.credential()).encode().into(),
+        here,
+        elsewhere: StoredReceivers::None,
+        jobs: jobs.into(),
+        key: None,
+        packet_id: None,
+        sent_at: now,
+        follows_since: None,
+    };
+    shared.reliable.home.push_for_sessions(message, Request::Publish(publish), None, None, now)
 }
 
 /// Returns the sessions that ignore a message of another broker because of its mark.
@@ -336,13 +364,11 @@ const fn receivers_if(is_wanted: bool, receivers: StoredReceivers) -> StoredRece
 fn receivers_of_duplicate(planned: Queued, earlier: Queued, is_retained: bool) -> Queued {
     let here = earlier.here.max(planned.here.min(StoredReceivers::Persistent));
     let elsewhere = if is_retained { earlier.elsewhere.max(planned.elsewhere) } else { earlier.elsewhere };
-    Queued { here, elsewhere, ..earlier }
+    Queued { here, elsewhere, has_jobs: planned.has_jobs, ..earlier }
 }
 
-/// Returns true if a message has a topic, and no session store has it already.
-fn is_for_sessions(message: &Message<'_>) -> bool {
+fn has_topic(message: &Message<'_>) -> bool {
     !names::is_reserved(message.destination.raw().as_str().as_bytes())
-        && marked_receivers(message) == StoredReceivers::None
 }
 
 fn copy_of<'m>(message: &Message<'m>, author: &'m [u8]) -> message::Message<'m> {

@@ -13,6 +13,8 @@ use super::Message;
 pub(crate) struct Queued {
     pub(crate) here: StoredReceivers,
     pub(crate) elsewhere: StoredReceivers,
+    /// True if a persistent member of a shared subscription may get the message.
+    pub(crate) has_jobs: bool,
     /// [`Mark::id`], or 0 while the message has none.
     pub(crate) id: u64,
 }
@@ -30,10 +32,11 @@ pub(crate) struct Copies {
 }
 
 impl Queued {
-    pub(crate) const NOBODY: Self = Self { here: StoredReceivers::None, elsewhere: StoredReceivers::None, id: 0 };
+    pub(crate) const NOBODY: Self =
+        Self { here: StoredReceivers::None, elsewhere: StoredReceivers::None, has_jobs: false, id: 0 };
 
     pub(crate) fn is_wanted(self) -> bool {
-        self.here != StoredReceivers::None || self.is_for_other_stores()
+        self.here != StoredReceivers::None || self.is_for_other_stores() || self.has_jobs
     }
 
     /// Returns true if the store keeps the message for the sessions of other stores.

@@ -24,7 +24,7 @@ pub(crate) const SIDS_PER_FILTER: u32 = 128;
 const _: () = assert!(2 * MQTT_NARROWED_MAX <= SIDS_PER_FILTER as usize);
 
 /// Size of an encoded [`Tag`].
-const TAG_BYTES: usize = 6;
+const TAG_BYTES: usize = 7;
 
 /// Options and identifier of a subscription, as its tag. The subscription for takeover messages has an empty tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,18 +34,25 @@ pub(crate) struct Tag {
     pub(crate) id: u32,
     /// True if the filter begins with `$`.
     pub(crate) has_dollar: bool,
+    /// True for a shared subscription that gets the messages of the reliable classes from the session store.
+    pub(crate) has_stored_jobs: bool,
 }
 
 impl Tag {
     /// The options come first, where [`glocal_core::queue::session::Subscription::is_lossy`] reads them.
     pub(crate) const fn encode(self) -> [u8; TAG_BYTES] {
         let [a, b, c, d] = self.id.to_be_bytes();
-        [self.options.to_byte(), self.has_dollar as u8, a, b, c, d]
+        [self.options.to_byte(), self.has_dollar as u8, self.has_stored_jobs as u8, a, b, c, d]
     }
 
     pub(crate) fn decode(tag: &[u8]) -> Option<Self> {
-        let [options, has_dollar, id @ ..] = <[u8; TAG_BYTES]>::try_from(tag).ok()?;
-        Some(Self { options: Options::from_byte(options)?, id: u32::from_be_bytes(id), has_dollar: has_dollar != 0 })
+        let [options, has_dollar, has_stored_jobs, id @ ..] = <[u8; TAG_BYTES]>::try_from(tag).ok()?;
+        Some(Self {
+            options: Options::from_byte(options)?,
+            id: u32::from_be_bytes(id),
+            has_dollar: has_dollar != 0,
+            has_stored_jobs: has_stored_jobs != 0,
+        })
     }
 
     /// Returns true if the subscription gets a name that its filter matches. In MQTT, a leading wildcard skips topics

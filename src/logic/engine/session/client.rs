@@ -23,8 +23,9 @@ use glocal_core::access::identity::Role;
 use glocal_core::deny::{Access, Deny};
 use glocal_core::home::{HomeGroup, push_group};
 use glocal_core::mqtt::session_group;
+use glocal_core::mqtt::share::ShareId;
 use glocal_core::mqtt::stored::StoreState;
-use glocal_core::name::{Class, Filter, QueueGroup};
+use glocal_core::name::{Class, ClassSet, Filter, QueueGroup};
 use glocal_core::policy::Read;
 use glocal_core::queue::inbox::Inbox;
 use glocal_core::queue::sched::SessionLanes;
@@ -42,6 +43,7 @@ use crate::driver::Command;
 use crate::limits::WORK_OPERATION;
 use crate::message::matches::MatchCache;
 use crate::message::queued::Copies;
+use crate::message::record::Tag;
 use crate::message::sender::Sender;
 use crate::message::{Body, Message, Plain};
 use crate::session::event::Event;
@@ -288,6 +290,9 @@ impl Client {
         let text = unprefixed.unwrap_or(text);
         let filter = match self.session.dialect() {
             // A topic is a raw name in every mode of naming.
+            Dialect::Mqtt if Tag::decode(tag).is_some_and(|tag| tag.has_stored_jobs) => {
+                Filter::qualify(principal.tenant(), text)?.in_classes(ClassSet::UNRELIABLE)
+            }
             Dialect::Mqtt => Filter::qualify(principal.tenant(), text)?,
             _ => policy.translate(principal, None, text)?.filter(principal.tenant())?,
         };
@@ -296,7 +301,9 @@ impl Client {
         // The queue groups of the broker's own components are closed to clients.
         let queue = queue.map(QueueGroup::parse).transpose()?;
         if let Some(group) = &queue
-            && (HomeGroup::of(group).is_some() || [push_group(), session_group()].contains(&group))
+            && (HomeGroup::of(group).is_some()
+                || ShareId::of_stand_in(group).is_some()
+                || [push_group(), session_group()].contains(&group))
         {
             return Err(Deny::HomeOnly);
         }

@@ -180,7 +180,7 @@ impl Handover {
         let headers = without_sender.as_deref().unwrap_or(headers);
         let job = Job { group: member.queue()?, class, name: destination.raw(), reply, headers, payload, ttl_ms };
         *turn += 1;
-        Some(Device { shared, tenant, session, sender }.hand_on(job, *turn, true, now, &mut effects.batch))
+        Some(Device { shared, tenant, session, sender }.hand_on(job, *turn, now, &mut effects.batch))
     }
 }
 

@@ -27,6 +27,7 @@
 //! | `clients`, `subscriptions`, `deliver` | sessions of clients |
 //! | `ending` | deletion of sessions by an operator or an administrator |
 //! | `admission`, `publish`, `fan_out` | refuses or accepts a message; appends it to the queues |
+//! | `jobs` | shared subscriptions |
 //! | `scan` | retained messages for a new filter |
 //! | `wills`, `debts` | wills; deferred wills |
 //! | `stale` | retained messages that arrive after those of a later connection |
@@ -56,6 +57,7 @@ mod entry;
 mod fan_out;
 mod filters;
 mod host;
+mod jobs;
 mod maintenance;
 mod peers;
 mod publish;
@@ -118,6 +120,8 @@ pub(super) struct Sessions {
     /// Messages that are not in all their queues yet. Every other change waits for them.
     fan_outs: VecDeque<FanOut>,
     debts: Debts,
+    /// Number of jobs of shared subscriptions since the start.
+    jobs_given: u64,
     /// Unfinished scans for the retained messages of new filters, by session.
     scans: BTreeMap<Number, Scans>,
     /// Unfinished scans that were loaded from the rows, and that the start has yet to resume.
@@ -151,6 +155,7 @@ impl Sessions {
             filters: Filters::default(),
             fan_outs: VecDeque::new(),
             debts: Debts::default(),
+            jobs_given: 0,
             scans: BTreeMap::new(),
             loaded_scans: Vec::new(),
             ready: BTreeSet::new(),

@@ -42,6 +42,7 @@ mod gate;
 mod history;
 mod hostile;
 mod identity;
+mod jobs;
 mod joins;
 mod limits;
 mod log_model;

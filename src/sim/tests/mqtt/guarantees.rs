@@ -11,6 +11,9 @@ use crate::oracle::{Violation, ensure};
 /// Time by which a delivery may be late, in milliseconds. MQTT counts whole seconds.
 const EXPIRY_MARGIN_MS: u64 = 1_000;
 
+/// Filter of the workers.
+pub(super) const SHARE: &str = "$share/crew/job/#";
+
 /// Numbers of a device and of its message.
 type MessageId = (usize, usize);
 
@@ -44,6 +47,9 @@ pub(super) struct Delivery {
 /// Checks the first four guarantees for one subscriber. Returns the number of messages that it was owed.
 pub(super) fn check_messages(devices: &[Device], subscriber: &Device) -> Result<usize, Violation> {
     let Some(((filter, _), known_since)) = subscriber.subscription.zip(subscriber.known_since) else { return Ok(0) };
+    if filter == SHARE {
+        return Ok(0);
+    }
     let name = subscriber.number;
     let mut arrived = BTreeSet::new();
     let mut latest = BTreeMap::new();
@@ -68,17 +74,34 @@ pub(super) fn check_messages(devices: &[Device], subscriber: &Device) -> Result<
         }
     }
 
-    let is_owed = |message: &Published| {
-        matches!(message.fate, Fate::Acknowledged(_))
-            && message.expiry_seconds.is_none()
-            && message.sent_at >= known_since
-            && matches(filter, message.topic)
-    };
-    let owed: Vec<_> = all_messages(devices).filter(|(_, message)| is_owed(message)).collect();
+    let owed: Vec<_> = all_messages(devices).filter(|(_, message)| is_owed(message, filter, known_since)).collect();
     for (id, message) in &owed {
         ensure!(arrived.contains(id), "device {name} misses {id:?}: {message:?}");
     }
     Ok(owed.len())
+}
+
+/// Checks that each acknowledged job has reached a worker, and only one if it was delivered with QoS 2.
+pub(super) fn check_jobs(devices: &[Device]) -> Result<(), Violation> {
+    let workers = devices.iter().filter(|device| device.subscription.is_some_and(|(filter, _)| filter == SHARE));
+    let Some(known_since) = workers.clone().filter_map(|worker| worker.known_since).max() else { return Ok(()) };
+    let mut deliveries: BTreeMap<MessageId, Vec<Qos>> = BTreeMap::new();
+    for delivery in workers.flat_map(|worker| &worker.received) {
+        deliveries.entry(delivery.message).or_default().push(delivery.qos);
+    }
+    for (id, job) in all_messages(devices).filter(|(_, message)| is_owed(message, "job/#", known_since)) {
+        let got = deliveries.get(&id).map_or(&[][..], Vec::as_slice);
+        ensure!(!got.is_empty(), "no worker gets {id:?}: {job:?}");
+        ensure!(got.len() == 1 || got.contains(&Qos::One), "the workers get {id:?} twice: {job:?}");
+    }
+    Ok(())
+}
+
+fn is_owed(message: &Published, filter: &str, known_since: Time) -> bool {
+    matches!(message.fate, Fate::Acknowledged(_))
+        && message.expiry_seconds.is_none()
+        && message.sent_at >= known_since
+        && matches(filter, message.topic)
 }
 
 /// Checks that all subscribers have ended up with the same retained values, and that no later message of a value's

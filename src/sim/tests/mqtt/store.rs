@@ -231,6 +231,7 @@ impl Authority for Facts {
     }
 
     fn log_denial(&self, line: &str) {
-        panic!("a store has refused an honest sender: {line}");
+        // The home refuses a new store until it has the same bundle.
+        assert!(line.contains("only a store of the tenant"), "a store has refused an honest sender: {line}");
     }
 }

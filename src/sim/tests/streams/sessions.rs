@@ -161,6 +161,7 @@ impl Trial {
                 message: Message { qos: 2, name: &name, payload: &payload, ..Message::default() }.encode().into(),
                 here: StoredReceivers::Persistent,
                 elsewhere: StoredReceivers::All,
+                jobs: Box::default(),
                 key: Some(Arc::clone(&device.key)),
                 packet_id: Some(OpenId { id, fingerprint: id.into(), is_duplicate }),
                 sent_at: now,

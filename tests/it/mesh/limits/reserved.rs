@@ -133,6 +133,7 @@ async fn unread_bytes_of_quic_sessions_are_charged_to_their_tenant() {
         session.await.unwrap();
     }
     println!("{open} sessions, {} MiB more resident", most / MIB);
-    assert!((50..120).contains(&open), "{open} sessions");
+    // One identity may reserve half as much as its tenant.
+    assert!((25..60).contains(&open), "{open} sessions");
     bounds::check!(most < NODE_BYTES, "{} MiB", most / MIB);
 }

@@ -153,6 +153,9 @@ pub(super) fn members(
     progress.members.clear();
     for (position, group) in groups {
         work.add(WORK_GROUP);
+        if !found.needs_member(group, message.seed(), &progress.jobs) {
+            continue;
+        }
         if !publisher.echo() {
             // The choice may have to skip every local member, if they all belong to the publisher.
             work.add_many(group.locals.len() / MEMBERS_PER_WORK, 1);

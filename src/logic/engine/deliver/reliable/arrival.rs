@@ -12,6 +12,7 @@ use glocal_core::count::Drop as DropReason;
 use glocal_core::delivery::reliable::incoming::{Deliverer, Position, Verdict};
 use glocal_core::delivery::reliable::outgoing::Step;
 use glocal_core::home::HomeGroup;
+use glocal_core::mqtt::share::ShareId;
 use glocal_core::name::QueueGroup;
 use glocal_core::table::Match;
 use glocal_core::tenant::Tenant;
@@ -225,7 +226,9 @@ fn deliver(
     }
 
     batch.begin();
-    let members: SmallVec<[GroupChoice<'_>; 2]> = members(found, groups, message, &mut batch.work).collect();
+    let stored_share = |group| ShareId::of_stand_in(group).filter(|share| found.stands_in_for(*share));
+    let members = members(found, groups, message, &mut batch.work).filter(|(group, _)| stored_share(group).is_none());
+    let members: SmallVec<[GroupChoice<'_>; 2]> = members.collect();
     let sessions = if message.groups_only { &[] } else { found.sessions.as_slice() };
 
     // Capacity is checked once, before the first copy. A delivery that has begun must not stop for it.
@@ -236,7 +239,13 @@ fn deliver(
         if !batch.all_have_capacity(plain.map(|target| &target.session).chain(members_of), message, now) {
             return Err(Uncollected::Full);
         }
-        arrival.queue(shared, message, now)?;
+        let mut jobs = Vec::new();
+        if members.len() < groups.len() {
+            let wanted = found.jobs(None);
+            jobs.extend(groups.iter().filter_map(stored_share).filter(|share| wanted.binary_search(share).is_ok()));
+        }
+        arrival.queue(shared, message, &jobs, now)?;
+        local.sessions += jobs.len();
         local.stored_receivers = arrival.receivers;
     }
 

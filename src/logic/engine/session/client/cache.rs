@@ -182,9 +182,9 @@ impl Resolution {
 
     /// Prepares the copies for all subscribers. Returns `None` if that is not possible for all plain messages.
     fn prepare(&self, shared: &Shared, sender: &Arc<Sender>, own: &SessionHandle) -> Option<Prepared> {
-        let Match { sessions, groups, unresolved, edges, unreached, observers, .. } = &self.found;
+        let Match { sessions, groups, shares, unresolved, edges, unreached, observers, .. } = &self.found;
         let has_other_target = self.home.is_some() || is_reply_subject(self.name.name().as_str());
-        if !groups.is_empty() || !unresolved.is_empty() || unreached.is_some() || has_other_target {
+        if !groups.is_empty() || shares.is_some() || !unresolved.is_empty() || unreached.is_some() || has_other_target {
             return None;
         }
         if self.class.is_reliable() && !self.has_only_awaited_receivers(own) {

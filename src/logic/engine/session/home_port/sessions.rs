@@ -3,12 +3,15 @@
 //! The filters of this store's MQTT clients are announced to other brokers, so their messages arrive even while the
 //! clients are offline. The store also queues messages for the tenant's stores at other brokers. Those filters are not
 //! announced, because they concern only the messages that are published at this broker.
+//!
+//! For the filter of a shared subscription, the store subscribes as its [stand-in](glocal_core::mqtt::share).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use glocal_core::mqtt::share::ShareId;
 use glocal_core::mqtt::stored::Interest;
-use glocal_core::name::{Filter, RawFilter};
+use glocal_core::name::{ClassSet, Filter, RawFilter};
 use glocal_core::policy::Read;
 
 use super::Port;
@@ -60,14 +63,16 @@ impl Port {
 
     fn subscribe_for_sessions(&mut self, shared: &Shared, filter: &RawFilter, interest: Interest) -> Option<Command> {
         self.last_sid = self.last_sid.wrapping_add(1);
-        let filter = Filter::qualify(self.tenant.id(), filter.as_str().as_bytes()).ok()?;
+        let share = ShareId::split(filter);
+        let (raw, classes) = share.as_ref().map_or((filter, ClassSet::ALL), |(_, raw)| (raw, ClassSet::RELIABLE));
+        let filter = Filter::qualify(self.tenant.id(), raw.as_str().as_bytes()).ok()?.in_classes(classes);
         let permit = shared.policy().authorize(self.session.principal(), Read(filter)).ok()?;
         Some(Command::Subscribe {
             session: Arc::clone(&self.session),
             sid: self.last_sid,
             tag: Box::new([interest.0]),
             permit,
-            queue: None,
+            queue: share.map(|(share, _)| share.stand_in_group()),
             local_only: interest != Interest::HERE,
         })
     }

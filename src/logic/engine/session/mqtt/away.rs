@@ -1,25 +1,19 @@
-//! Runs an MQTT session after its connection has closed. It publishes the will, queues messages while a persistent
-//! session is *parked* (waiting in memory for its client), and ends the session.
+//! Runs an MQTT session after its connection has closed. It publishes the will, and ends the session in memory.
 //!
-//! A parked session empties its lanes at once, so it never makes a publisher wait. It keeps the messages of QoS 1 and 2
-//! that fit into its queue, and counts all others as dropped.
+//! A persistent session stays *parked* while its will is delayed, or while its client may retransmit. Its messages wait
+//! in the store, so it drops and counts the live copies that it gets, and never makes a publisher wait.
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::queue::sched::Drops;
 use glocal_core::time::Time;
-use glocal_wire::mqtt::Qos;
 
 use super::end::DisconnectKind;
 use super::outbox::Outbox;
 use super::output::{next_lane, records};
 use super::state::{Phase, State};
 use crate::driver::Command;
-use crate::limits::{MQTT_PARKED_MESSAGES_MAX, WORK_SESSION_COPY};
-use crate::message::record::Record;
+use crate::limits::WORK_SESSION_COPY;
 use crate::session::client::Effects;
-
-/// Maximum size of the queued messages of a parked session, in bytes. An empty queue takes one message of any size.
-const MQTT_PARKED_BYTES_MAX: usize = 1024 * 1024;
 
 impl State {
     /// Detaches the session from its connection. Further calls can only hasten the session's end.
@@ -81,9 +75,9 @@ impl State {
         // `is_discarded`.
         let _ = self.settle(now, effects);
         self.deferred = None;
-        let has_handed_on = self.hand_on_held(since, now, effects);
+        let has_handed_on = self.hand_on_held(now, effects);
         if has_handed_on {
-            self.queue(now, effects);
+            self.empty_lanes(now, effects);
         }
 
         let retries_at = self.advance_will(since, has_handed_on, now, effects);
@@ -127,47 +121,19 @@ impl State {
         retries_at
     }
 
-    /// Moves the messages from the lanes to the queue.
-    fn queue(&mut self, now: Time, effects: &mut Effects) {
-        // Expired messages are removed first, so that they do not use the capacity for new ones.
-        while let Some(held) = self.outbox.take_expired(now) {
-            effects.batch.work.add(WORK_SESSION_COPY);
-            self.count_lost(held.arrival.class, DropReason::Aged, 1);
-        }
+    /// Hands on or drops the messages in the lanes.
+    fn empty_lanes(&mut self, now: Time, effects: &mut Effects) {
+        let reason = if self.is_kept() { DropReason::Parked } else { DropReason::Gone };
         while !effects.batch.work.is_spent()
             && let Ok((frame, arrival)) = self.pop_frame(|lanes| next_lane(lanes, true), now)
         {
             for record in records(&frame) {
                 effects.batch.work.add(WORK_SESSION_COPY);
                 effects.batch.work.add_bytes(record.bytes());
-                if self.hand_on_queued(&record, arrival, now, effects) {
-                    continue;
-                }
-                match self.check_capacity(&record) {
-                    Ok(()) => self.outbox.hold(&record, arrival),
-                    Err(reason) => self.count_lost(arrival.class, reason, 1),
+                if !self.hand_on(&record, arrival, now, effects) {
+                    self.count_lost(arrival.class, reason, 1);
                 }
             }
-            self.charge_memory();
-        }
-    }
-
-    fn check_capacity(&self, record: &Record<'_>) -> Result<(), DropReason> {
-        let (messages, bytes) = self.outbox.backlog();
-        let memory = self.client.tenant().memory();
-        if !self.is_kept() {
-            Err(DropReason::Gone)
-        } else if record.qos == Qos::Zero {
-            Err(DropReason::Parked)
-        } else if messages >= MQTT_PARKED_MESSAGES_MAX
-            || (messages > 0 && bytes + record.bytes() > MQTT_PARKED_BYTES_MAX)
-        {
-            Err(DropReason::ParkedFull)
-        } else if memory.used() + record.bytes() > memory.messages_max() / 2 {
-            // Queues of parked sessions cannot shrink, so they leave half of the memory to the sessions that read.
-            Err(DropReason::Memory)
-        } else {
-            Ok(())
         }
     }
 

@@ -104,11 +104,6 @@ impl OwnedRecord {
         Record::take(&mut &*self.bytes, &[])
     }
 
-    fn has_expired(&self, now: Time) -> bool {
-        let seconds = self.record().and_then(|record| Facts::read(record.headers).expiry);
-        seconds.is_some_and(|seconds| has_expired(seconds.into(), self.arrival.age_ms_at(now)))
-    }
-
     fn held_bytes(&self) -> usize {
         self.bytes.len() + QUEUED_FRAME_OVERHEAD_BYTES
     }
@@ -399,11 +394,6 @@ impl Outbox {
         }
     }
 
-    /// Returns the number of waiting messages, and their size in bytes.
-    pub(super) fn backlog(&self) -> (usize, usize) {
-        (self.backlog.len(), self.backlog_bytes)
-    }
-
     pub(super) fn has_backlog(&self) -> bool {
         !self.backlog.is_empty()
     }
@@ -428,12 +418,6 @@ impl Outbox {
             self.backlog.shrink_to(KEEP_ENTRIES);
         }
         Some(held)
-    }
-
-    /// Removes the first waiting message, if it has expired and the session store does not keep it.
-    pub(super) fn take_expired(&mut self, now: Time) -> Option<OwnedRecord> {
-        let first = self.backlog.front()?;
-        if first.arrival.entry.is_none() && first.has_expired(now) { self.take_held() } else { None }
     }
 
     /// Returns the number of unacknowledged deliveries and waiting messages. [`Self::movable`] and

@@ -2,12 +2,14 @@
 //! broker's store of persistent sessions.
 
 use glocal_core::limits::MQTT_FILTERS_MAX;
+use glocal_core::mqtt::share::ShareId;
 use glocal_core::mqtt::stored::{NewSubscription, Request, StoreState, Subscription};
 use glocal_core::name::RawFilter;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::Options;
 use glocal_wire::mqtt::names::map_filter;
 
+use super::share::group_of;
 use super::state::State;
 use super::subscribe::SENDER_LEVEL;
 use super::widen::is_covered;
@@ -70,17 +72,18 @@ impl State {
     /// Returns a subscription in the store's form.
     fn stored_subscription(&self, text: &str, sid: u32) -> Option<Subscription> {
         let (tag, filters) = self.tags.get(&sid)?;
-        let is_shared = map_filter(text.strip_prefix(SENDER_LEVEL).unwrap_or(text)).ok()?.group.is_some();
-        // A shared subscription is stored without filters.
-        let filters: &[RawFilter] = if is_shared { &[] } else { &filters[..] };
+        let mapped = map_filter(text.strip_prefix(SENDER_LEVEL).unwrap_or(text)).ok()?;
+        let filters = match mapped.group {
+            None => filters[..].into(),
+            Some(name) if tag.has_stored_jobs => {
+                let share = ShareId::of(&group_of(name, mapped.filters.last()?));
+                let prefixed = |filter: &RawFilter| RawFilter::parse(share.prefixed(filter.as_str()).as_bytes()).ok();
+                filters.iter().filter_map(prefixed).collect()
+            }
+            Some(_) => Box::default(),
+        };
         let wants_sender = text.starts_with(SENDER_LEVEL);
-        Some(Subscription {
-            text: text.into(),
-            filters: filters.into(),
-            options: tag.options.to_byte(),
-            id: tag.id,
-            wants_sender,
-        })
+        Some(Subscription { text: text.into(), filters, options: tag.options.to_byte(), id: tag.id, wants_sender })
     }
 
     /// Handles the store's response to a change. `refused` lists the subscriptions for which the store had no capacity.
@@ -111,11 +114,8 @@ impl State {
             if let Some((mapped, options)) = mapped.zip(Options::from_byte(options))
                 && !self.subscriptions.contains_key(&text)
                 && let Ok((sid, _)) = self.subscribe(&text, &mapped, options, id, now, effects)
-                && mapped.group.is_none()
-                && self
-                    .tags
-                    .get(&sid)
-                    .is_some_and(|(_, allowed)| allowed.iter().any(|part| !is_covered(part, &filters)))
+                && let Some(allowed) = self.stored_subscription(&text, sid)
+                && allowed.filters.iter().any(|part| !is_covered(part, &filters))
             {
                 self.register_widened(&text, sid, now);
             }

@@ -66,7 +66,7 @@ pub(super) struct State {
     pub(super) narrowing_capacity: usize,
     /// Present once the rules have narrowed a subscription.
     pub(super) widening: Option<Box<Widening>>,
-    /// Present once the session has had a shared subscription.
+    /// Present once the session has had a shared subscription whose jobs are not stored.
     pub(super) handover: Option<Box<Handover>>,
     /// Number of filters of the current packet that have been charged to the rate limit.
     pub(super) paid_filters: usize,
@@ -132,8 +132,6 @@ pub(super) struct Returning {
 pub(super) struct Handover {
     /// Position of the next message in the outbox.
     pub(super) position: usize,
-    /// True if the session ends.
-    pub(super) is_closing: bool,
     /// Anonymous sender of the messages, created on first use.
     pub(super) sender: OnceLock<Arc<Sender>>,
     /// Number of messages passed on so far, used to distribute them over the members.
@@ -244,7 +242,7 @@ impl State {
         self.client.tenant().counters().class(class).dropped(reason, messages);
         match reason {
             // These drops are reported to the tenant, like the messages that a full lane refuses.
-            DropReason::Memory | DropReason::ParkedFull => self.handle().lost.add(messages),
+            DropReason::Memory => self.handle().lost.add(messages),
             _ => self.handle().meter().expired.add(messages),
         }
     }

@@ -297,8 +297,7 @@ impl State {
         let mut seconds = MQTT_PARKED_SECONDS_MAX;
         if !self.store.is_persistent {
             self.handle().set_receiver_group(StoredReceivers::None);
-        } else if self.handover.is_none() {
-            // Only shared subscriptions need the session in memory for long.
+        } else {
             let is_in_use = !self.answers.is_empty() || self.outbox.len() > 0;
             let repeat_seconds = if is_in_use { u32::try_from(MQTT_REPEAT_MS_MAX / 1000).unwrap_or(0) } else { 0 };
             seconds = repeat_seconds.max(self.will.as_ref().map_or(0, |will| will.delay_seconds));

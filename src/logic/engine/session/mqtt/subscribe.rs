@@ -6,11 +6,12 @@
 use std::sync::Arc;
 
 use glocal_core::deny::{Access, Deny};
+use glocal_core::mqtt::share::ShareId;
 use glocal_core::name::RawFilter;
 use glocal_core::sender::SENDER_PREFIX;
 use glocal_core::time::Time;
 use glocal_wire::mqtt::names::{Mapped, has_dollar, map_filter};
-use glocal_wire::mqtt::{Code, Filters, MqttError, Options, encode};
+use glocal_wire::mqtt::{Code, Filters, MqttError, Options, Qos, encode};
 
 use super::end::{MqttEnd, code_of, for_subscribe};
 use super::message::Untranslated;
@@ -104,11 +105,13 @@ impl State {
         now: Time,
         effects: &mut Effects,
     ) -> Result<(u32, bool), Deny> {
-        let tag = Tag { options, id, has_dollar: mapped.filters.iter().any(|filter| has_dollar(filter)) };
+        let has_stored_jobs = mapped.group.is_some() && self.store.is_persistent && options.qos != Qos::Zero;
+        let tag =
+            Tag { options, id, has_dollar: mapped.filters.iter().any(|filter| has_dollar(filter)), has_stored_jobs };
         let filters = mapped.filters.iter().map(|filter| RawFilter::parse(filter)).collect::<Result<Vec<_>, _>>()?;
         let (filter, parent) = filters.split_last().ok_or(Deny::NoDestination)?;
         let group = mapped.group.map(|name| group_of(name, filter.as_str().as_bytes()));
-        if group.is_some() {
+        if group.is_some() && !has_stored_jobs {
             self.handover.get_or_insert_default();
         }
         let prefix = if text.starts_with(SENDER_LEVEL) { SENDER_PREFIX } else { "" };
@@ -186,6 +189,10 @@ impl State {
 
     fn add_filter(&self, new: &mut NewSubscription<'_>, filter: &RawFilter, effects: &mut Effects) -> Result<(), Deny> {
         let sid = new.sid + u32::try_from(new.filters.len()).map_err(|_| Deny::Limit)?;
+        if let Some(group) = new.group.filter(|_| new.tag.has_stored_jobs) {
+            // The store's form of the filter must be within the limits, too.
+            RawFilter::parse(ShareId::of(group).prefixed(filter.as_str()).as_bytes())?;
+        }
         let text = format!("{}{filter}", new.prefix);
         self.client.subscribe(&self.identity, text.as_bytes(), new.group, sid, &new.tag.encode(), false, effects)?;
         new.filters.push(filter.clone());

@@ -11,7 +11,7 @@ use glocal_core::name::Class;
 use super::testing::{Device, Hello, V3, V5};
 use super::{DisconnectKind, MqttEnd};
 use crate::fixtures::filter;
-use crate::limits::{MQTT_NARROWED_MAX, MQTT_PARKED_MESSAGES_MAX, SHARED_PAYLOAD_BYTES_MIN};
+use crate::limits::{MQTT_NARROWED_MAX, SHARED_PAYLOAD_BYTES_MIN};
 use crate::testing::{Got, Node, messages, publish, subscribe};
 
 const NONE: [&str; 0] = [];
@@ -20,12 +20,6 @@ const KEPT: Hello<'_> = Hello { is_clean: false, id: "kept", ..V3 };
 fn node() -> Node {
     let mut node = Node::new(1);
     node.end_startup();
-    node
-}
-
-fn node_with_store() -> Node {
-    let node = node();
-    node.open_stub_store();
     node
 }
 
@@ -131,23 +125,6 @@ fn a_bridge_gets_no_echo_and_a_shared_subscription_each_message_once() {
     Device::with(node, Hello { id: "other", ..V3 }, &[]).publish(node, "!c=5", 0, 0);
     assert_eq!((bridge.read(node), drops(node, Class::Ctrl, DropReason::NotRetained)), (vec!["!c=5".to_owned()], 1));
     assert_eq!(members[0].publish(node, "!c=6", 0, 0), ["DISCONNECT 9a"]);
-}
-
-#[test]
-fn a_parked_member_gets_messages_only_while_no_other_is_connected() {
-    let node = &mut node_with_store();
-    let mut parked = Device::with(node, KEPT, &[("$share/g/a", 1)]);
-    parked.part(node, DisconnectKind::Lost);
-    let mut connected = Device::with(node, Hello { id: "connected", ..V5 }, &[("$share/g/a", 1)]);
-    let mut writer = Device::with(node, Hello { id: "writer", ..V5 }, &[]);
-    for id in 1..=4 {
-        writer.publish(node, "a=shared", 1, id);
-    }
-    assert_eq!(connected.read(node).len(), 4);
-    connected.unsubscribe(node, "$share/g/a");
-    writer.publish(node, "a=kept", 1, 5);
-    parked.run(node);
-    assert_eq!(Device::open(node, KEPT).read(node), ["CONNACK 01 00", "a=kept q1 #32768"]);
 }
 
 #[test]
@@ -301,7 +278,8 @@ fn a_will_is_published_once_unless_it_is_withdrawn_or_forbidden() {
 
 #[test]
 fn a_delayed_will_waits_for_its_client() {
-    let node = &mut node_with_store();
+    let node = &mut node();
+    node.open_stub_store();
     let mut watcher = Device::with(node, V3, &[("#", 0)]);
     let hello = Hello { is_clean: false, properties: b"\x11\0\0\0\x09", will: Some(("will", b"\x18\0\0\0\x05")), ..V5 };
     let mut first = Device::with(node, hello, &[]);
@@ -314,29 +292,6 @@ fn a_delayed_will_waits_for_its_client() {
         second.run(node);
         assert_eq!((watcher.read(node).len(), second.session.is_over()), (wills, is_over));
     }
-}
-
-#[test]
-fn a_full_parked_session_slows_nobody_and_leaves_no_memory_behind() {
-    let node = &mut node_with_store();
-    let mut writer = Device::with(node, V5, &[]);
-    let memory = Arc::clone(node.tenant("tenantA").memory());
-    let mut parked = Device::with(node, KEPT, &[("$share/g/a", 1)]);
-    parked.part(node, DisconnectKind::Lost);
-    for _ in 0..MQTT_PARKED_MESSAGES_MAX + 3 {
-        assert_eq!(writer.publish(node, "a=1", 1, 1), ["PUBACK #1"]);
-        parked.run(node);
-    }
-    assert!(drops(node, Class::Ctrl, DropReason::ParkedFull) == 3 && parked.session.is_parked() && memory.used() > 0);
-
-    let mut clean = Device::open(node, Hello { is_clean: true, ..KEPT });
-    parked.run(node);
-    assert_eq!(clean.read(node), ["CONNACK 00 00"]);
-    assert_eq!(drops(node, Class::Ctrl, DropReason::Gone), MQTT_PARKED_MESSAGES_MAX as u64);
-    clean.part(node, DisconnectKind::Lost);
-    writer.part(node, DisconnectKind::Lost);
-    drop((clean, writer, parked));
-    assert_eq!((memory.used(), memory.reserved()), (0, 0));
 }
 
 #[test]
@@ -365,4 +320,15 @@ fn a_tenant_without_a_home_has_only_clean_sessions() {
     let node = &mut node();
     assert_eq!(Device::open(node, KEPT).read(node), ["CONNACK 00 03"]);
     assert_eq!(Device::open(node, V3).read(node), ["CONNACK 00 00"]);
+}
+
+#[test]
+fn a_closed_session_leaves_no_memory_behind() {
+    let node = &mut node();
+    let memory = Arc::clone(node.tenant("tenantA").memory());
+    let mut device = Device::with(node, V5, &[("$share/g/a", 1)]);
+    device.publish(node, "a=1", 1, 1);
+    device.part(node, DisconnectKind::Lost);
+    drop(device);
+    assert_eq!((memory.used(), memory.reserved()), (0, 0));
 }

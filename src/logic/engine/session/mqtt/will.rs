@@ -14,7 +14,7 @@
 
 use glocal_core::limits::RELIABLE_TICK_MS;
 use glocal_core::mqtt::stored::{Publish, Request, StoreState, StoredReceivers};
-use glocal_core::name::Class;
+use glocal_core::name::{Class, RawName};
 use glocal_core::time::Time;
 use glocal_wire::mqtt::names::is_reserved;
 use glocal_wire::mqtt::{Code, Qos};
@@ -116,7 +116,14 @@ impl State {
         if !has_store || is_reserved(message.name) || self.identity.check_publish(&message.outgoing(None)).is_err() {
             return;
         }
+        let tenant = self.client.tenant();
+        let jobs_of = |name| tenant.table().find(Class::Ctrl, name, &tenant.section()).jobs(None);
         let publish = Publish {
+            jobs: RawName::parse(message.name)
+                .ok()
+                .filter(|_| message.qos != Qos::Zero)
+                .map(jobs_of)
+                .unwrap_or_default(),
             message: self.stored_will(will, now).message,
             here: StoredReceivers::All,
             elsewhere: StoredReceivers::All,

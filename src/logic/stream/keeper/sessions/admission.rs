@@ -87,17 +87,20 @@ impl Sessions {
     }
 
     /// Returns true if the home must get a message with QoS 1 or 2, and its queue is full for the publisher.
-    fn overfills_home_queue(&self, keeper: &Keeper, publish: &Publish) -> bool {
+    fn overfills_home_queue(&self, keeper: &mut Keeper, publish: &Publish) -> bool {
         let Some(home) = self.home_queue(keeper) else { return false };
-        let needed = match publish.elsewhere {
-            StoredReceivers::None => return false,
-            StoredReceivers::Persistent => DemandLevel::Persistent,
-            StoredReceivers::All => DemandLevel::Reliable,
-        };
         let Some(message) = Message::decode(&publish.message).filter(|message| message.qos > 0) else { return false };
         if !self.is_full_for(keeper, home, publish.message.len(), || author_of(&message, keeper.tenant_name())) {
             return false;
         }
+        let is_for_home =
+            |share| self.member_for(keeper, share, message.name, 0).is_some_and(|member| member.number == home);
+        let needed = match publish.elsewhere {
+            _ if publish.jobs.iter().copied().any(is_for_home) => return true,
+            StoredReceivers::None => return false,
+            StoredReceivers::Persistent => DemandLevel::Persistent,
+            StoredReceivers::All => DemandLevel::Reliable,
+        };
         let wants = |demands: &[Demand]| demands.iter().any(|demand| demand.want >= needed);
         let mut is_wanted = wants(self.assumed_for_hidden(message.name));
         self.filters.find(message.name, |holders| is_wanted |= wants(&holders.peers));

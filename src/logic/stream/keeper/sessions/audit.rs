@@ -114,7 +114,7 @@ impl Sessions {
         let mut rebuilt: BTreeMap<_, Holders> = BTreeMap::new();
         for (number, client) in &self.clients {
             for (id, subscription) in &client.subscriptions {
-                let want = want_of(subscription, client.is_persistent);
+                let want = want_of(subscription, client.is_persistent, client.attachment.is_some());
                 for filter in &subscription.filters {
                     rebuilt.entry(filter).or_default().add((client.account, *number, *id), want);
                 }

@@ -170,6 +170,7 @@ impl Sessions {
         });
 
         self.attached.insert(attachment, number);
+        self.follow_attachment(keeper, number);
         self.timers.set(number, None);
         self.ready.insert(number);
     }
@@ -263,6 +264,7 @@ impl Sessions {
         self.queues.rewind(&mut keeper.ledger, number);
         self.waiting.remove(&(self.account_of(number), number));
         self.wake_waiting(number);
+        self.follow_attachment(keeper, number);
         Some(attachment)
     }
 
@@ -333,6 +335,7 @@ impl Sessions {
             self.by_key.remove(&client.key);
         }
         self.scans.remove(&number);
+        self.maintenance.handing_on.remove(&number);
         self.timers.set(number, None);
         self.maintenance.ended.insert(number);
         self.dismantle_client(keeper, number);

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use glocal_core::mqtt::message::Message;
+use glocal_core::mqtt::share::ShareId;
 use glocal_core::time::Time;
 
 use super::Number;
@@ -67,6 +68,8 @@ pub(super) struct Debt {
     pub(super) here: Audience,
     /// Receivers at the other stores.
     pub(super) elsewhere: Audience,
+    /// See [`FanOut::jobs`]. They count only for [`Duty::Publish`].
+    pub(super) jobs: Box<[ShareId]>,
 }
 
 /// Time at which a debt is due, and its number.
@@ -107,11 +110,22 @@ impl Debt {
     pub(super) fn new(duty: Duty, slot: Slot, agent: &str, fan_out: &FanOut) -> Self {
         let FanOut { ns, here, elsewhere, .. } = *fan_out;
         let message = fan_out.message.clone();
-        Self { duty, slot, agent: AccountId::of(agent), will_of: None, message, ns, here, elsewhere }
+        Self {
+            duty,
+            slot,
+            agent: AccountId::of(agent),
+            will_of: None,
+            message,
+            ns,
+            here,
+            elsewhere,
+            jobs: fan_out.jobs.clone(),
+        }
     }
 
     pub(super) fn fan_out(&self, source: Number) -> FanOut {
-        FanOut { may_drop: true, ..FanOut::new(self.message.clone(), self.ns, self.here, self.elsewhere, source) }
+        let jobs = if self.duty == Duty::Publish { self.jobs.clone() } else { Box::default() };
+        FanOut { may_drop: true, jobs, ..FanOut::new(self.message.clone(), self.ns, self.here, self.elsewhere, source) }
     }
 
     fn bytes(&self) -> u64 {

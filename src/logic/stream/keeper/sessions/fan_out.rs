@@ -5,11 +5,14 @@
 //! the message exactly once.
 
 use bytes::Bytes;
+use glocal_core::count::Drop as DropReason;
 use glocal_core::mqtt::message::Message;
+use glocal_core::mqtt::share::ShareId;
 
 use super::deliver::Offer;
 use super::entry::{Audience, DemandLevel};
 use super::filters::Demand;
+use super::jobs::share_of;
 use super::{Number, Sessions};
 use crate::keeper::Keeper;
 use crate::limits::MQTT_FAN_OUT_COST_MAX;
@@ -32,6 +35,8 @@ pub(super) struct FanOut {
     pub(super) source: Number,
     /// True if a full queue for the home may drop the message, because it could not be refused. It is not stored.
     pub(super) may_drop: bool,
+    /// Shares that get the message as a job. Each becomes a fan-out of its own when this one begins.
+    pub(super) jobs: Box<[ShareId]>,
     /// Lowest number of a session that may still lack the message.
     pub(super) next: Number,
     /// Number under which the fan-out is stored, or `None` if it has no rows yet.
@@ -42,21 +47,36 @@ pub(super) struct FanOut {
 }
 
 impl FanOut {
-    pub(super) const fn new(message: Bytes, ns: u64, here: Audience, elsewhere: Audience, source: Number) -> Self {
-        Self { message, ns, here, elsewhere, source, may_drop: false, next: 0, row: None, receivers: None }
+    pub(super) fn new(message: Bytes, ns: u64, here: Audience, elsewhere: Audience, source: Number) -> Self {
+        Self {
+            message,
+            ns,
+            here,
+            elsewhere,
+            source,
+            may_drop: false,
+            jobs: Box::default(),
+            next: 0,
+            row: None,
+            receivers: None,
+        }
     }
 }
 
 impl Sessions {
     /// Begins the fan-out of a message. It needs no read, so it may follow the other changes of a step.
     pub(super) fn begin_fan_out(&mut self, keeper: &mut Keeper, mut fan_out: FanOut) {
-        // Behind an unfinished fan-out, the message is stored at once, in the next row.
-        if let Some(last) = self.fan_outs.back() {
-            fan_out.store(keeper, last.row.map_or(0, |row| row + 1));
-            return self.fan_outs.push_back(fan_out);
+        let jobs = fan_out.take_jobs();
+        for mut fan_out in std::iter::once(fan_out).chain(jobs) {
+            // Behind an unfinished fan-out, the message is stored at once, in the next row.
+            if let Some(last) = self.fan_outs.back() {
+                fan_out.store(keeper, last.row.map_or(0, |row| row + 1));
+                self.fan_outs.push_back(fan_out);
+            } else {
+                self.fan_outs.push_back(fan_out);
+                self.fan_out(keeper);
+            }
         }
-        self.fan_outs.push_back(fan_out);
-        self.fan_out(keeper);
     }
 
     /// Appends the oldest unfinished message to the queues of as many receivers as one step allows.
@@ -64,7 +84,11 @@ impl Sessions {
         let Some(mut fan_out) = self.fan_outs.pop_front() else { return };
         let encoded = fan_out.message.clone();
         let Some(message) = Message::decode(&encoded) else { return fan_out.delete_rows(keeper) };
-        let mut receivers = fan_out.receivers.take().unwrap_or_else(|| self.receivers(keeper, &fan_out, &message));
+        let mut receivers = match (fan_out.receivers.take(), share_of(&message)) {
+            (Some(receivers), _) => receivers,
+            (None, Some(share)) => self.receiver_of_job(keeper, &mut fan_out, share, &message),
+            (None, None) => self.receivers(keeper, &fan_out, &message),
+        };
 
         let cost_before = keeper.cache.cost;
         let mut copied_bytes = 0;
@@ -97,6 +121,24 @@ impl Sessions {
         fan_out.receivers = Some(receivers);
         fan_out.store(keeper, 0);
         self.fan_outs.push_front(fan_out);
+    }
+
+    /// Chooses the receiver of a job, in the form of [`FanOut::receivers`].
+    fn receiver_of_job(
+        &mut self,
+        keeper: &mut Keeper,
+        job: &mut FanOut,
+        share: ShareId,
+        message: &Message<'_>,
+    ) -> Vec<(Number, u64)> {
+        // Unlike other messages, a job may return from a site to the home.
+        job.elsewhere = Audience::Persistent;
+        let Some(member) = self.member_for(keeper, share, message.name, job.source) else {
+            keeper.count_dropped(DropReason::NoMember, 1);
+            return Vec::new();
+        };
+        self.note_job(keeper, member.number);
+        vec![(member.number, member.id)]
     }
 
     /// Returns the receivers that still lack a message, in the form of [`FanOut::receivers`].

@@ -4,12 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use glocal_core::mqtt::share::{FILTER_PREFIX, ShareId, is_of_share};
 use glocal_core::mqtt::stored::Interest;
 use glocal_core::name::RawFilter;
 use siphasher::sip::SipHasher13;
 
 use super::Number;
 use super::entry::{DemandLevel, WantChange};
+use super::jobs::{ASLEEP, CONNECTED};
 use super::unused::{Unused, UnusedFilter};
 use crate::clock::NANOS_PER_SECOND;
 use crate::keeper::bounds::ledger::AccountId;
@@ -71,7 +73,8 @@ pub(super) struct Holders {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Summary {
     pub(super) own: OwnDemand,
-    pub(super) interest: Interest,
+    /// Highest demand of the subscriptions.
+    local: DemandLevel,
     /// Highest demand for messages among the peers, and the peer that has it.
     highest: (DemandLevel, Number),
     /// Highest demand among the other peers.
@@ -195,7 +198,7 @@ impl Holders {
     }
 
     pub(super) fn summary(&self) -> Summary {
-        let mut summary = Summary { own: self.own, ..Summary::default() };
+        let mut summary = Summary { own: self.own, local: self.local_want(), ..Summary::default() };
         if self.own.want != DemandLevel::Nothing {
             summary.accounts.add(self.own.payer, None);
         }
@@ -211,18 +214,45 @@ impl Holders {
             summary.second = summary.second.max(want.min(summary.highest.0));
             summary.highest = summary.highest.max((want, number));
         }
-        let of_peers = match summary.highest.0 {
-            DemandLevel::Nothing | DemandLevel::Values => Interest::NONE,
-            DemandLevel::Lossy | DemandLevel::Reliable => Interest::PEER,
-            DemandLevel::Persistent => Interest::PEER.with(Interest::PERSISTENT_AT_PEER),
-        };
-        summary.interest =
-            if self.local_want() == DemandLevel::Persistent { of_peers.with(Interest::HERE) } else { of_peers };
         summary
     }
 }
 
 impl Summary {
+    /// Returns the interest to announce to the broker.
+    pub(super) fn interest_in(&self, filter: &RawFilter) -> Interest {
+        let (at_peers, _) = self.highest;
+        let parts = if is_of_share(filter) {
+            [
+                (self.local >= ASLEEP, Interest::HERE),
+                (at_peers >= ASLEEP, Interest::PEER),
+                (self.has_connected(), Interest::CONNECTED),
+            ]
+        } else {
+            [
+                (self.local == DemandLevel::Persistent, Interest::HERE),
+                (at_peers >= DemandLevel::Lossy, Interest::PEER),
+                (at_peers == DemandLevel::Persistent, Interest::PERSISTENT_AT_PEER),
+            ]
+        };
+        let wants_all = (at_peers == DemandLevel::Persistent && filter.as_str() == ">", Interest::ALL_AT_PEER);
+        parts
+            .into_iter()
+            .chain([wants_all])
+            .filter(|(is_set, _)| *is_set)
+            .fold(Interest::NONE, |all, (_, part)| all.with(part))
+    }
+
+    /// For the filter of a share, returns true if any store has a member.
+    pub(super) fn has_members(&self) -> bool {
+        self.local.max(self.highest.0) >= ASLEEP
+    }
+
+    /// For the filter of a share, returns true if a member is connected at any store.
+    pub(super) fn has_connected(&self) -> bool {
+        self.local.max(self.highest.0) == CONNECTED
+    }
+
     /// Returns the demand to announce to a peer: that of this store's clients and of its other peers.
     pub(super) fn demand_toward(&self, peer: Number) -> DemandLevel {
         let (highest, holder) = self.highest;
@@ -254,18 +284,43 @@ impl Filters {
         let mut lookups = 0;
         if !self.all.is_empty() {
             // The prefix grows to the name's length, plus a separator and a wildcard.
-            self.descend(&mut String::with_capacity(name.len() + 2), name, &mut lookups, &mut visit);
+            self.descend(&mut String::with_capacity(name.len() + 2), (name, true), &mut lookups, &mut visit);
         }
         lookups
     }
 
-    /// Visits the filters that begin with `prefix`, and whose remaining tokens match `rest`.
-    fn descend(&self, prefix: &mut String, rest: &str, lookups: &mut usize, visit: &mut impl FnMut(&Holders)) {
+    /// Like [`Self::find`], for the filters of a share's members.
+    pub(super) fn find_in_share(&self, share: ShareId, name: &str, mut visit: impl FnMut(&Holders)) -> usize {
+        let mut lookups = 0;
+        self.descend(&mut share.prefixed(""), (name, true), &mut lookups, &mut visit);
+        lookups
+    }
+
+    /// Returns each share that has a filter here.
+    pub(super) fn shares(&self) -> impl Iterator<Item = ShareId> {
+        let first_from = |start: &str| {
+            let (filter, _) = self.all.range::<str, _>((Bound::Included(start), Bound::Unbounded)).next()?;
+            ShareId::split(filter).map(|(share, _)| share)
+        };
+        std::iter::successors(first_from(FILTER_PREFIX), move |share| {
+            first_from(&share.prefixed(&char::MAX.to_string()))
+        })
+    }
+
+    /// Visits the filters that begin with `prefix`, and whose remaining tokens match `rest`. `is_whole` is true if that
+    /// is the whole name.
+    fn descend(
+        &self,
+        prefix: &mut String,
+        (rest, is_whole): (&str, bool),
+        lookups: &mut usize,
+        visit: &mut impl FnMut(&Holders),
+    ) {
         let (token, later) = match rest.split_once('.') {
             Some((token, later)) => (token, Some(later)),
             None => (rest, None),
         };
-        let takes_wildcards = !prefix.is_empty() || !token.starts_with(ENCODED_DOLLAR);
+        let takes_wildcards = !is_whole || !token.starts_with(ENCODED_DOLLAR);
         let wildcards: &[&str] = if takes_wildcards { &["*", ">"] } else { &[] };
         let literal = if matches!(token, "*" | ">") { None } else { Some(token) };
         let length = prefix.len();
@@ -283,7 +338,7 @@ impl Filters {
                 Some(later) => {
                     prefix.push('.');
                     if self.has_prefix(prefix) {
-                        self.descend(prefix, later, lookups, visit);
+                        self.descend(prefix, (later, false), lookups, visit);
                     }
                 }
             }

@@ -1,7 +1,7 @@
 //! Runs the background work of the store of MQTT sessions: sending, applying the entries of other stores, timers, and
 //! cleaning up.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::count::Drop as DropReason;
 use glocal_core::limits::MQTT_STORE_RETRY_MS;
@@ -41,6 +41,8 @@ pub(super) struct Maintenance {
     pub(super) ended: BTreeSet<Number>,
     /// Ended client sessions that still have subscriptions or packet ids.
     pub(super) dismantling: BTreeSet<Number>,
+    /// Disconnected members of shared subscriptions, each with the sequence from which it hands on its jobs.
+    pub(super) handing_on: BTreeMap<Number, u64>,
     /// Filters whose holders may have changed during a restart.
     pub(super) unreviewed: Vec<RawFilter>,
     /// Number from which the sessions must be compared with a new bundle.
@@ -163,6 +165,7 @@ impl Sessions {
     fn has_maintenance(&self, keeper: &Keeper) -> bool {
         let Maintenance { ended, unreviewed, review_from, is_suspended, .. } = &self.maintenance;
         !ended.is_empty()
+            || (!self.maintenance.handing_on.is_empty() && !keeper.is_full)
             || !unreviewed.is_empty()
             || review_from.is_some()
             || *is_suspended != keeper.is_full
@@ -189,6 +192,9 @@ impl Sessions {
             self.change_filter(keeper, &filter, |_| {});
         } else if let Some(&number) = self.maintenance.ended.first() {
             self.dismantle(keeper, number)?;
+        } else if let Some((&number, &from)) = self.maintenance.handing_on.first_key_value().filter(|_| !keeper.is_full)
+        {
+            self.hand_on_next(keeper, number, from)?;
         } else if keeper.has_uncounted_retained() {
             keeper.count_retained()?;
         } else if let Some(unused) = self.stale_filter(keeper) {
@@ -240,6 +246,9 @@ impl Sessions {
                 self.maintenance.ended.remove(&number);
                 return Ok(());
             };
+            if self.hand_on(keeper, number, &found) {
+                return Ok(());
+            }
             self.queues.remove(keeper, number, found.slot);
             keeper.count_dropped(DropReason::Gone, 1);
         }

@@ -112,11 +112,12 @@ impl Sessions {
             EarlierWork::Queued => [Audience::Nobody, Audience::Silent],
             _ => [publish.here, publish.elsewhere].map(Audience::of),
         };
+        let jobs = if earlier == EarlierWork::Nothing { publish.jobs.clone() } else { Box::default() };
         // An isolated store queues its retained values, too, in case a path to the home is added.
         let elsewhere =
             if elsewhere == Audience::Nobody && keeper.sites.is_isolated { Audience::Silent } else { elsewhere };
         let fan_out = FanOut::new(publish.message.clone(), keeper.clock.ns, here, elsewhere, source);
-        let fan_out = FanOut { may_drop: !is_awaited, ..fan_out };
+        let fan_out = FanOut { may_drop: !is_awaited, jobs, ..fan_out };
         let outcome = done!(self.retain(keeper, &fan_out)?);
         if let Some(open) = publish.packet_id {
             let is_refused = matches!(outcome, Outcome::Refused(_));

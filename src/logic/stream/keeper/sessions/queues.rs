@@ -78,6 +78,8 @@ pub(super) struct Queue {
     pub(super) in_flight: BTreeMap<u64, Slot>,
     pub(super) in_flight_bytes: u64,
     pub(super) authors: Option<Box<Authors>>,
+    /// Number of the receiver's last job of a shared subscription, among those of the whole store.
+    pub(super) last_job: u64,
 }
 
 /// Queues of all sessions, by the number of the session.

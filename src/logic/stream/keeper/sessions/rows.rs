@@ -331,7 +331,7 @@ impl Sessions {
             if holders.own.want != local && (holders.own.want, local) != (DemandLevel::Values, DemandLevel::Nothing) {
                 self.maintenance.unreviewed.push(filter.clone());
             }
-            interests.push((filter.clone(), holders.summary().interest));
+            interests.push((filter.clone(), holders.summary().interest_in(filter)));
         }
         keeper.notify_now(Notice::Loaded(interests));
     }

@@ -6,6 +6,7 @@ use glocal_core::name::RawFilter;
 
 use super::entry::{DemandLevel, Item, WantChange};
 use super::filters::{Holders, OwnDemand, Summary, filter_bytes};
+use super::jobs::{ASLEEP, CONNECTED, is_share};
 use super::{Number, Sessions};
 use crate::keeper::bounds::ledger::{AccountId, Resource};
 use crate::keeper::{Keeper, Progress};
@@ -107,6 +108,7 @@ impl Sessions {
     ) {
         let Some(client) = self.clients.get_mut(&number) else { return };
         let is_persistent = client.is_persistent;
+        let is_attached = client.attachment.is_some();
         let account = client.account;
         let old = match new {
             Some(new) => client.subscriptions.insert(id, Box::new(new.clone())),
@@ -129,10 +131,10 @@ impl Sessions {
         for filter in filters {
             self.change_filter(keeper, filter, |holders| {
                 if let Some(old) = old {
-                    holders.remove((account, number, id), want_of(old, is_persistent));
+                    holders.remove((account, number, id), want_of(old, is_persistent, is_attached));
                 }
                 if let Some(new) = new.filter(|new| new.filters.contains(filter)) {
-                    holders.add((account, number, id), want_of(new, is_persistent));
+                    holders.add((account, number, id), want_of(new, is_persistent, is_attached));
                 }
             });
         }
@@ -142,7 +144,7 @@ impl Sessions {
     pub(super) fn load_subscription(&mut self, number: Number, id: u64, subscription: Subscription) {
         let account = self.client_of_row(number).account;
         for filter in &subscription.filters {
-            self.holders(filter).add((account, number, id), want_of(&subscription, true));
+            self.holders(filter).add((account, number, id), want_of(&subscription, true, false));
         }
         self.client_of_row(number).subscriptions.insert(id, Box::new(subscription));
     }
@@ -170,8 +172,9 @@ impl Sessions {
                 keeper.store_own(filter, after.own);
             }
         }
-        if before.interest != after.interest {
-            keeper.notify_now(Notice::Interest(filter.clone(), after.interest));
+        let interest = after.interest_in(filter);
+        if before.interest_in(filter) != interest {
+            keeper.notify_now(Notice::Interest(filter.clone(), interest));
         }
         self.announce_to_peers(keeper, filter, before, after);
     }
@@ -212,7 +215,10 @@ fn next_own_demand(keeper: &Keeper, holders: &Holders) -> OwnDemand {
 }
 
 /// Returns the demand that a subscription causes.
-pub(super) const fn want_of(subscription: &Subscription, is_persistent: bool) -> DemandLevel {
+pub(super) fn want_of(subscription: &Subscription, is_persistent: bool, is_attached: bool) -> DemandLevel {
+    if is_share(subscription) {
+        return if is_attached { CONNECTED } else { ASLEEP };
+    }
     match (subscription.qos(), is_persistent) {
         (0, _) => DemandLevel::Lossy,
         (_, false) => DemandLevel::Reliable,

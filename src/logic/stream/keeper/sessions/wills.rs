@@ -79,7 +79,7 @@ impl Sessions {
             };
             let ns = keeper.clock.ns_at(publish.sent_at);
             let fan_out = FanOut::new(publish.message.clone(), ns, here, elsewhere, NO_SOURCE);
-            self.owe_will(keeper, &will, will_of, &fan_out);
+            self.owe_will(keeper, &will, will_of, &FanOut { jobs: publish.jobs.clone(), ..fan_out });
         }
         keeper.job().put_state(AcceptedWill);
         Progress::More

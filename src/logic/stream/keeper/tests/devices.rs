@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use glocal_core::count::{Drop as DropReason, Harm};
 use glocal_core::hash::fnv1a;
 use glocal_core::mqtt::message::{Message, Writer};
+use glocal_core::mqtt::share::ShareId;
 use glocal_core::mqtt::stored::{
     Acknowledgement, Attachment, Delivery, End, Ended, Enqueued, Event, NewSubscription, Notice, Open, OpenId, Publish,
     Request, StoredReceivers, Subscription, Will, packet_id,
@@ -87,6 +88,8 @@ pub(super) struct Device {
     pub(super) is_repeating: bool,
     /// Time of its next publishes, if these have waited in the broker.
     pub(super) waits_since: Option<Time>,
+    /// Shares that get its messages.
+    pub(super) jobs: Box<[ShareId]>,
     /// Header block of its messages.
     pub(super) headers: &'static str,
 }
@@ -268,6 +271,7 @@ impl Devices {
             message,
             here: takers,
             elsewhere: takers,
+            jobs: device.jobs.clone(),
             key: Some(device.key()),
             packet_id: id.map(|id| OpenId {
                 id,

@@ -59,6 +59,7 @@ impl Home {
             message: Message { qos: 1, writer, author, name, headers, payload, ..Message::default() }.encode().into(),
             here: StoredReceivers::All,
             elsewhere: StoredReceivers::None,
+            jobs: Box::default(),
             key: None,
             packet_id: None,
             sent_at: self.now().time,

@@ -52,6 +52,7 @@ fn a_store_that_cannot_work_owes_no_message_with_qos_0() {
             message: Message { qos, name: "state", ..Message::default() }.encode().into(),
             here: StoredReceivers::All,
             elsewhere: StoredReceivers::All,
+            jobs: Box::default(),
             key: None,
             packet_id: None,
             sent_at: Time::default(),

@@ -55,6 +55,7 @@ impl Devices {
             message: Message { qos: 1, author: device.name.as_bytes(), ..message }.encode().into(),
             here: takers,
             elsewhere: takers,
+            jobs: Box::default(),
             key: Some(device.name.into()),
             packet_id: None,
             sent_at: self.stores.homes[device.store].now().time,

@@ -11,6 +11,7 @@ use crate::session::mqtt::testing::{Device, Hello, V3, V5};
 use crate::shared::home_queues::Request;
 
 mod expiry;
+mod jobs;
 mod once;
 mod repeats;
 mod stored;

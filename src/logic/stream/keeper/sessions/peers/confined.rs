@@ -5,6 +5,7 @@ use bytes::Bytes;
 use glocal_core::access::bundle::Region;
 use glocal_core::access::identity::Credential;
 use glocal_core::mqtt::message::Message;
+use glocal_core::mqtt::share::ShareId;
 use glocal_core::name::{REPLY_TOKEN, RawFilter, RawName};
 use glocal_core::sender;
 use glocal_core::time::UnixTime;
@@ -25,14 +26,14 @@ impl Sessions {
     }
 
     /// Returns true if a peer may get a message with this name.
-    pub(super) fn may_send_to_peer(&self, keeper: &Keeper, number: Number, name: &str) -> bool {
+    pub(in crate::keeper::sessions) fn may_send_to_peer(&self, keeper: &Keeper, number: Number, name: &str) -> bool {
         self.confined_region(keeper, number)
             .is_none_or(|region| RawName::parse_text(name).is_ok_and(|name| region.may_read(name)))
     }
 
     /// Returns true if a peer may learn that others have a filter.
     pub(super) fn may_learn(&self, keeper: &Keeper, number: Number, filter: &RawFilter) -> bool {
-        self.confined_region(keeper, number).is_none_or(|region| region.may_write_some(filter))
+        self.confined_region(keeper, number).is_none_or(|region| region.may_write_some(&without_share(filter)))
     }
 
     /// Returns true if an entry may be sent to a peer.
@@ -86,7 +87,7 @@ impl Sessions {
         let Some(region) = self.confined_region(keeper, number) else { return Some(change) };
         // An account's hash does not reveal its region, so each confined region gets separate accounts.
         let payer = change.payer.map(|AccountId(name)| AccountId::of(&format!("@{} {name}", region.name())));
-        if change.want == DemandLevel::Nothing || region.may_subscribe(&change.filter) {
+        if change.want == DemandLevel::Nothing || region.may_subscribe(&without_share(&change.filter)) {
             return Some(WantChange { payer, ..change });
         }
         None
@@ -103,4 +104,9 @@ impl Sessions {
             self.append_item(keeper, number, Item::AskList);
         }
     }
+}
+
+/// Returns the filter for the topics that a filter of the index stands for.
+fn without_share(filter: &RawFilter) -> RawFilter {
+    ShareId::split(filter).map_or_else(|| filter.clone(), |(_, topics)| topics)
 }

@@ -114,7 +114,8 @@ impl Sessions {
         {
             return self.count_loss(keeper, number, loss.class(message.qos), DropReason::ParkedFull);
         }
-        let item = Item::Message(audience, loss, fan_out.message.clone());
+        let with_shares = if is_wanted { self.with_known_shares(keeper, number, message) } else { None };
+        let item = Item::Message(audience, loss, with_shares.unwrap_or_else(|| fan_out.message.clone()));
         if let Some(slot) = self.append_entry(keeper, number, item, fan_out.ns)
             && is_retained
         {

@@ -117,6 +117,7 @@ impl Sessions {
         audience: Audience,
         encoded: Bytes,
     ) -> Result<Progress, MissingRows> {
+        let (encoded, jobs) = self.take_known_shares(keeper, encoded);
         let encoded = self.charged_to_site(keeper, number, encoded);
         let is_sound = |message: &Message<'_>| {
             parse_literal_subject(message.name).is_some() && message.headers.len() <= HEADERS_BYTES_MAX
@@ -125,7 +126,7 @@ impl Sessions {
             keeper.count_dropped(DropReason::Damaged, 1);
             return Ok(Progress::Done(()));
         };
-        let fan_out = fan_out_of(keeper, number, entry, audience, encoded.clone());
+        let fan_out = FanOut { jobs, ..fan_out_of(keeper, number, entry, audience, encoded.clone()) };
         let is_site = keeper.site().is_some();
         let is_of_region = self.may_accept_from(keeper, number, &message);
         let is_permitted = is_of_region && keeper.author_may_publish(&message, fan_out.ns);

@@ -6,6 +6,7 @@
 use std::ops::Bound;
 
 use glocal_core::count::Drop as DropReason;
+use glocal_core::mqtt::share::is_of_share;
 use glocal_core::name::RawFilter;
 
 use super::super::entry::{DemandLevel, Item, WantChange};
@@ -81,7 +82,7 @@ impl Sessions {
         if !is_admitted {
             keeper.count_dropped(DropReason::Interest, 1);
             self.note_refused(keeper, peer, payer);
-            self.assume_all_topics(keeper, peer, want);
+            self.assume_all_topics(keeper, peer, if is_of_share(filter) { DemandLevel::Persistent } else { want });
         }
         is_admitted
     }

@@ -1,11 +1,10 @@
-//! Messages with a Message Expiry Interval, in each place of a connection or a parked session in which they can wait.
+//! Messages with a Message Expiry Interval, in each place of a connection in which they can wait.
 
 use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::stored::{self, Acknowledgement, Delivery, Event, Interest};
 
 use super::stored::{tell, with_sessions};
 use super::*;
-use crate::limits::MQTT_PARKED_MESSAGES_MAX;
 use crate::session::mqtt::DisconnectKind;
 
 /// Persistent session with a Receive Maximum of 1.
@@ -54,24 +53,6 @@ fn an_entry_expires_by_the_sum_of_its_waits_even_if_it_is_a_repeat() {
         let wanted = if qos == 2 && is_repeat { Acknowledgement::Received(1) } else { Acknowledgement::Done(1) };
         assert_eq!(Vec::from_iter(acknowledgements), [Acknowledgement::Done(0), wanted]);
     }
-}
-
-#[test]
-fn expired_messages_leave_their_room_in_a_parked_session_to_new_ones() {
-    let mut line = Line::without_home();
-    line.nodes[A].open_stub_store();
-    let mut old = line.device(A, NARROW, &[("$share/g/a", 1)]);
-    let mut writer = line.device(A, V5, &[]);
-    old.part(&mut line.nodes[A], DisconnectKind::Lost);
-    for _ in 0..MQTT_PARKED_MESSAGES_MAX {
-        writer.publish_with(&mut line.nodes[A], "a=", 1, 1, PROPERTY);
-    }
-    line.got(&mut old);
-    line.wait(2000);
-    writer.publish(&mut line.nodes[A], "a=new", 1, 1);
-    line.got(&mut old);
-    assert_eq!(Device::open(&mut line.nodes[A], NARROW).read(&mut line.nodes[A]), ["CONNACK 01 00", "a=new q1 #32768"]);
-    assert_eq!(line.aged(), MQTT_PARKED_MESSAGES_MAX as u64);
 }
 
 #[test]

@@ -61,11 +61,9 @@ fn a_viewer_with_qos_0_behind_a_slow_edge_slows_nobody_unlike_one_with_qos_1() {
 #[test]
 fn a_member_that_drops_gives_its_unanswered_and_unsent_jobs_to_another() {
     let hung = Hello { id: "hung", properties: b"\x21\0\x02", ..V5 };
-    let kept = Hello { is_clean: false, properties: b"\x21\0\x02\x11\0\0\0\x09", ..hung };
-    for (hello, at) in [(hung, A), (hung, B), (kept, A), (kept, B)] {
+    for at in [A, B] {
         let mut line = Line::without_home();
-        line.nodes[A].open_stub_store();
-        let mut member = line.device(A, hello, &[("$share/crew/jobs/#", 1), ("news", 1)]);
+        let mut member = line.device(A, hung, &[("$share/crew/jobs/#", 1), ("news", 1)]);
         let mut boss = line.device(A, V3, &[]);
         for message in ["jobs=1", "jobs/a=2", "news=3", "jobs/a=4"] {
             boss.publish(&mut line.nodes[A], message, 1, 1);
@@ -78,9 +76,6 @@ fn a_member_that_drops_gives_its_unanswered_and_unsent_jobs_to_another() {
         member.part(&mut line.nodes[A], DisconnectKind::Lost);
         line.carry();
         assert_eq!(payloads(&other.read(&mut line.nodes[at])), [&["1", "2", "4"][..], &["5"; 300]].concat());
-        if !hello.is_clean {
-            assert_eq!(payloads(&Device::open(&mut line.nodes[A], hello).read(&mut line.nodes[A])), ["3"]);
-        }
     }
 }
 
