@@ -538,6 +538,6 @@ fn local_subscriptions(found: &Match) -> impl Iterator<Item = &Arc<Subscription>
     plain.chain(found.groups.iter().flat_map(|group| &group.locals)).filter(|sub| !sub.has_reached_max())
 }
 
-const fn is_for_stored_sessions(found: &Match, class: Class) -> bool {
-    class.is_reliable() && found.queued.has(Interest::HERE)
+fn is_for_stored_sessions(found: &Match, class: Class) -> bool {
+    class.is_reliable() && (found.queued.has(Interest::HERE) || found.has_jobs())
 }
