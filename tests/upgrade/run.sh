@@ -61,6 +61,7 @@ build_binary "$TODAY"
 
 verify 'brokers are upgraded under traffic' python3 -u tests/upgrade/rolling.py "$LAST" "$TODAY"
 verify 'a home and a site of two releases keep their sessions' python3 -u tests/upgrade/mixed_stores.py "$LAST" "$TODAY"
+verify 'a broker that is no site gets a session store' python3 -u tests/upgrade/session_store.py "$LAST" "$TODAY"
 verify 'an older broker is refused by name' python3 -u tests/upgrade/too_old.py "$TOO_OLD" "$LAST" "$TODAY"
 verify 'the saved program compiles' build --example saved-program
 verify 'no flag, key, field or metric is missing' python3 -u tests/upgrade/names.py check "$TODAY" --all

@@ -15,6 +15,7 @@ use crate::plan::Plan;
 use crate::random::Random;
 use crate::world::World;
 
+mod cases;
 mod connection;
 mod device;
 mod fabric;

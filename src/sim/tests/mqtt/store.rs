@@ -59,6 +59,10 @@ struct Jobs {
 }
 
 impl Disk {
+    pub(super) fn row_count(&self) -> usize {
+        self.rows.all().len()
+    }
+
     fn commit(&mut self, changes: Vec<TenantChanges>) -> Result<(), CommitError> {
         for TenantChanges { tenant, term, deleted, written } in changes {
             if term != self.term {
