@@ -119,6 +119,8 @@ async fn a_store_that_is_put_back_ends_the_warning_and_segments_alone_name_the_c
 async fn no_device_gets_an_acknowledgement_for_a_stream_that_a_home_has_lost() {
     let fabric = Fabric::new();
     fabric.edit_plan(|plan| plan.replace("id = \"tenantA\"", &format!("id = \"tenantA\"\nhome = \"{REGION_A}\"")));
+    let name = format!("name = \"{REGION_B}\"");
+    fabric.edit_plan(|plan| plan.replace(&name, &format!("{name}\nmqtt_port = 8883")));
     let define = [("lame_duck_ms", "0"), ("mqtt_port", "0")];
     let global = Process::start(&fabric, GLOBAL);
     for region in [REGION_A, REGION_B] {

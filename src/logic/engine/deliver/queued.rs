@@ -11,7 +11,7 @@ use glocal_core::access::identity::{Credential, Principal, Role};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::home_broker::HomeBroker;
 use glocal_core::limits::HEADERS_BYTES_MAX;
-use glocal_core::mqtt::message::{self, Mark, Writer, mark_of};
+use glocal_core::mqtt::message::{self, Writer};
 use glocal_core::mqtt::share::ShareId;
 use glocal_core::mqtt::stored::{Interest, OpenId, Publish, Request, StoreState, StoredReceivers};
 use glocal_core::queue::session::{Dialect, SessionHandle};
@@ -23,7 +23,7 @@ use glocal_wire::mqtt::{Qos, names};
 
 use crate::deliver::health::responds;
 use crate::message::asked::PendingRequest;
-use crate::message::queued::Queued;
+use crate::message::queued::{Queued, marked_receivers};
 use crate::message::{Full, Message};
 use crate::shared::Shared;
 use crate::shared::caller::Caller;
@@ -330,26 +330,6 @@ fn is_home_unreachable(shared: &Shared, tenant: &Tenant) -> bool {
     let Some(terms) = &section.streams else { return false };
     let home = HomeBroker::find(&terms.home, &shared.brokers(), tenant.table().routes());
     home.is_none_or(|home| home.is_standby() || (home.broker != shared.own && !responds(shared, tenant, home.broker)))
-}
-
-/// Returns the sessions here that get a message from a store, according to its mark.
-#[inline]
-pub(crate) fn marked_receivers(message: &Message<'_>) -> StoredReceivers {
-    if message.headers.is_empty() {
-        return StoredReceivers::None;
-    }
-    let sender = message.sender;
-    match mark_of(message.headers) {
-        // The broker's own messages have no session, which the number 0 stands for.
-        Some(Mark { receivers: takers, session: 0, .. }) if sender.is_nameless() => takers,
-        // The mark of a publisher here is for other brokers.
-        Some(Mark { receivers: takers, session, .. })
-            if session == sender.info.session && !sender.is_session(session) =>
-        {
-            takers
-        }
-        _ => StoredReceivers::None,
-    }
 }
 
 /// Returns `receivers` if they want the message, and no receivers otherwise.

@@ -2,7 +2,7 @@
 //! direct copy accordingly.
 
 use glocal_core::hash::fnv1a;
-use glocal_core::mqtt::message::Mark;
+use glocal_core::mqtt::message::{Mark, mark_of};
 use glocal_core::mqtt::stored::StoredReceivers;
 use glocal_core::queue::session::SessionHandle;
 
@@ -61,5 +61,25 @@ impl Queued {
             return None;
         }
         Some(Mark { receivers: self.elsewhere, session: publisher.id(), id: self.id })
+    }
+}
+
+/// Returns the sessions here that get a message from a store, according to its mark.
+#[inline]
+pub(crate) fn marked_receivers(message: &Message<'_>) -> StoredReceivers {
+    if message.headers.is_empty() {
+        return StoredReceivers::None;
+    }
+    let sender = message.sender;
+    match mark_of(message.headers) {
+        // The broker's own messages have no session, which the number 0 stands for.
+        Some(Mark { receivers: takers, session: 0, .. }) if sender.is_nameless() => takers,
+        // The mark of a publisher here is for other brokers.
+        Some(Mark { receivers: takers, session, .. })
+            if session == sender.info.session && !sender.is_session(session) =>
+        {
+            takers
+        }
+        _ => StoredReceivers::None,
     }
 }

@@ -13,8 +13,8 @@ use glocal_wire::mqtt::{Qos, names};
 use smallvec::SmallVec;
 
 use super::{Delivery, Encoded, Encoder, Scratch, Template};
-use crate::deliver::queued::marked_receivers;
 use crate::limits::{DELIVERY_SUBS_MAX, SHARED_PAYLOAD_BYTES_MIN};
+use crate::message::queued::marked_receivers;
 use crate::message::record::{Record, RecordTemplate, Retain, SIDS_PER_FILTER, Share, Tag};
 
 pub(super) struct Mqtt;
