@@ -15,7 +15,6 @@ async def words(device, count):
 
 async def wills_on_a_slow_link(fabric):
     """behind 1 Mbit/s, a will follows a large birth with QoS 0, and precedes the next connection"""
-    # The tenant has no store at the plant.
     plant, agent = fabric.plant, "beta/app"
     watcher = await fabric.hub.device(4, "watcher", agent)
     await watcher.subscribe("slow/#", 1)

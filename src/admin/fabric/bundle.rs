@@ -487,9 +487,12 @@ fn session_stores(head: &Head, section: &Section, brokers: &[&NodeId], stores: &
     let graph = Graph::of_tenant(head, section);
     let homes = section.streams.iter().flat_map(|terms| terms.home.brokers());
     let reached: BTreeSet<_> = homes.flat_map(|home| graph.reachable_from(home)).collect();
-    let store = |broker: &&NodeId| SessionStore {
-        site: stores.session_store(&section.tenant, broker),
-        is_isolated: !reached.contains(broker),
+    // A store must not acknowledge more than its home could ever keep.
+    let home_bytes = section.streams.as_ref().map_or(u64::MAX, |terms| terms.stream_bytes);
+    let store = |broker: &&NodeId| {
+        let mut site = stores.session_store(&section.tenant, broker);
+        site.terms.stream_bytes = site.terms.stream_bytes.min(home_bytes);
+        SessionStore { site, is_isolated: !reached.contains(broker) }
     };
     brokers.iter().map(store).collect()
 }

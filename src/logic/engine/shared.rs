@@ -14,6 +14,7 @@ pub mod link;
 pub mod link_state;
 pub mod numbers;
 pub(crate) mod pullers;
+mod recent_wills;
 pub(crate) mod repeats;
 pub mod session_registry;
 pub(crate) mod transit;

@@ -470,6 +470,12 @@ impl Keeper {
     /// Performs one step of an owner's timed work, and schedules the owner's next work.
     fn maintain(&mut self, owner: Owner) -> Result<(), MissingRows> {
         let result = match owner {
+            _ if self.is_left_over(owner) => {
+                if let Owner::Stream(stream) = owner {
+                    self.agenda.note_settled(stream);
+                }
+                Ok(Progress::Done(None))
+            }
             Owner::Tenant => Ok(self.free_memory()),
             Owner::Stream(stream) => self.maintain_stream(stream),
             Owner::Consumer(consumer) => self.consumers().maintain_consumer(consumer),

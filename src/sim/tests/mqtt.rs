@@ -1,7 +1,8 @@
 //! The guarantees of stored MQTT sessions, with the engine and the stores running together in a random mesh.
 //!
 //! Each seed has outages, crashes, failed commits and devices that sleep. In some seeds, a bundle that adds a store or
-//! makes it a site reaches each broker at another time, or a new store is cut off before its first contact with the home.
+//! makes it a site reaches each broker at another time, or a new store is cut off before its first contact with the
+//! home.
 
 use glocal_core::time::Time;
 use glocal_wire::mqtt::{Qos, Version};

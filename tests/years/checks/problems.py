@@ -33,7 +33,6 @@ REASONS_OF = {
     # All machines stand still in a jump, so bridges can end with messages on their way.
     "pause": {"dropped", "refused"},
     "restore": {"copy-missed"},
-    # A broker without a store asks the home for retained values, and misses them while its bridge comes back after a pause.
     "removed store": {"streams-left", "far-topics", "client-limit"},
     "ending key": {"certificates-end"},
     "ended key": {"certificates-ended"},

@@ -96,8 +96,8 @@ pub struct Subscription {
     /// Filter as the client wrote it.
     pub text: Box<str>,
     /// Filters for the subjects that the subscription matches and that the client may read. A filter with a leading
-    /// wildcard is last. Those of a shared subscription have [its prefix](ShareId::prefixed). It has none if it receives
-    /// only live copies.
+    /// wildcard is last. Those of a shared subscription have [its prefix](ShareId::prefixed). It has none if it
+    /// receives only live copies.
     pub filters: Box<[RawFilter]>,
     /// Byte of options, as in a `SUBSCRIBE` of MQTT 5.
     pub options: u8,

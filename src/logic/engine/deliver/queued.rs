@@ -2,8 +2,8 @@
 //! at other stores.
 //!
 //! A session that gets a message from a store must ignore its live copy. At this broker, the delivery knows these
-//! sessions. For other brokers, the live copy has a [mark](glocal_core::mqtt::message::marked). This module decides once
-//! for each message which sessions those are.
+//! sessions. For other brokers, the live copy has a [mark](glocal_core::mqtt::message::marked). This module decides
+//! once for each message which sessions those are.
 
 use std::sync::Arc;
 

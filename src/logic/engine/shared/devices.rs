@@ -19,6 +19,7 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 
 use super::commits::{Commits, Outcome};
+use super::recent_wills::RecentWills;
 use crate::message::asked::PendingRequest;
 
 /// Tenant, agent and client id of a session.
@@ -68,6 +69,7 @@ pub(crate) enum TakeoverRequest {
 pub(crate) struct Devices {
     table: Mutex<Table>,
     pub(crate) commits: Commits,
+    pub(crate) recent_wills: RecentWills,
 }
 
 #[derive(Debug, Default)]

@@ -109,14 +109,16 @@ impl Home {
             survey.refusals.extend(refusals.into_iter().map(|refusal| (*tenant, refusal)));
             if storage.streams > 0 {
                 survey.tenants.push((*tenant, storage));
+                let streams = member.keeper.survey_streams(SURVEY_STREAMS_MAX);
+                survey.streams.extend(streams.into_iter().map(|stream| (*tenant, stream)));
+            }
+            if storage.streams > 0 && !member.keeper.is_session_store() {
                 survey.queues.extend(queues.into_iter().map(|queue| (*tenant, queue)));
                 let found = member.keeper.survey_copies(SURVEY_COPIES_MAX, now.time);
                 survey.copies.extend(found.copies.into_iter().map(|copy| (*tenant, copy)));
                 survey.copy_sums.extend(found.sums.into_iter().map(|(site, sums)| (*tenant, site, sums)));
                 let quarantines = member.keeper.survey_quarantines(SURVEY_GAPS_MAX);
                 survey.quarantines.extend(quarantines.into_iter().map(|report| (*tenant, report)));
-                let streams = member.keeper.survey_streams(SURVEY_STREAMS_MAX);
-                survey.streams.extend(streams.into_iter().map(|stream| (*tenant, stream)));
             }
         }
         survey.sort_and_truncate();

@@ -10,10 +10,11 @@ use std::sync::Arc;
 use glocal_core::access::bundle::{Confinement, Region};
 use glocal_core::guard::{Guard, off};
 use glocal_core::jetstream::ApiError;
+use glocal_core::mqtt::RETAINED_STREAM;
 use glocal_core::name::SiteName;
 use glocal_core::site::{Addressed, BucketOrigins, is_bucket_subject, site_form};
 
-use crate::keeper::{Answer, Keeper, Operation, SiteBroker};
+use crate::keeper::{Answer, Keeper, Operation, Owner, SiteBroker};
 
 /// Identity of this store, and the other stores of its tenant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -80,6 +81,22 @@ impl Keeper {
     /// Returns the name of the site that the keeper serves, or `None` at the home.
     pub(in crate::keeper) fn site(&self) -> Option<&str> {
         self.sites.own.as_ref().map(SiteName::as_str)
+    }
+
+    /// Returns true if this store has only MQTT sessions.
+    pub(crate) fn is_session_store(&self) -> bool {
+        self.sites.own.as_ref().is_some_and(|own| self.sites.session_stores.contains(own))
+    }
+
+    /// Returns true if some work belongs to the streams of a removed site. The session store that continues the site
+    /// leaves them unchanged, until they are erased or the site is added again.
+    pub(in crate::keeper) fn is_left_over(&self, owner: Owner) -> bool {
+        self.is_session_store()
+            && match owner {
+                Owner::Stream(stream) => self.catalog.stream_id(RETAINED_STREAM).ok() != Some(stream),
+                Owner::Consumer(_) | Owner::Source(_) | Owner::Definitions => true,
+                Owner::Tenant | Owner::Sessions | Owner::Outbox | Owner::LongRequests => false,
+            }
     }
 
     /// Returns the name of the site, or `home`.

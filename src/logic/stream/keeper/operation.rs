@@ -70,8 +70,8 @@ pub trait Permissions: Send + Sync {
         false
     }
 
-    /// Returns the site or session store at whose broker the message entered the mesh. Unlike a name in the payload, the sender cannot
-    /// forge it.
+    /// Returns the site or session store at whose broker the message entered the mesh. Unlike a name in the payload,
+    /// the sender cannot forge it.
     fn site(&self) -> Option<glocal_core::name::SiteName> {
         None
     }

@@ -67,8 +67,8 @@ pub(super) struct Stored {
     /// Number of the connection's publishes, up to 255. The first ones are *greetings*, which a slow link between
     /// stores never drops.
     pub(super) published: u8,
-    /// True if the connection has a will or has published a retained message. Its messages with QoS 0 must then stay in
-    /// order with these.
+    /// True if the connection has a will, follows a recent will, or has published a retained message. Its messages with
+    /// QoS 0 must then stay in order with these.
     pub(super) is_ordered: bool,
 }
 

@@ -42,7 +42,7 @@ impl State {
             is_persistent,
             connection: u32::try_from(random >> 32).unwrap_or(0),
             connected_at: now,
-            is_ordered: has_will,
+            is_ordered: has_will || self.identity.shared.devices.recent_wills.has(&self.key, now),
             ..Stored::default()
         };
         if !self.store.is_persistent {

@@ -26,6 +26,7 @@ use super::state::State;
 use crate::limits::{
     MQTT_TAKEOVER_MS_MAX, MQTT_WILL_CONFIRM_MS_MAX, MQTT_WILL_POLL_MS, MQTT_WILL_WAIT_MS_MAX, WORK_EDGE_COPY,
 };
+use crate::message::queued::Queued;
 use crate::session::client::{Effects, Published};
 
 impl State {
@@ -102,6 +103,9 @@ impl State {
     fn note_will_published(&mut self, published: &Published, now: Time, effects: &mut Effects) {
         // The store deletes its copy in the commit that queues the will.
         self.store.has_will &= published.copies.queued.is_none();
+        if published.copies.queued.is_some_and(Queued::is_for_other_stores) {
+            self.identity.shared.devices.recent_wills.add(&self.key, now);
+        }
         // Flush, so that the next check of the edges finds the will in their lanes.
         effects.flush(&self.identity.shared, now);
         let under_way = UnderWay { class: published.class, published_at: now, awaits_brokers: published.pending };

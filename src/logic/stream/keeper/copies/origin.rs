@@ -68,7 +68,8 @@ impl Copies<'_> {
         origin: &str,
         operation: &Operation,
     ) -> Result<Progress, StepError> {
-        // Peer sessions and definitions share this subject with replication requests. A session store has only the first.
+        // Peer sessions and definitions share this subject with replication requests. A session store has only the
+        // first.
         let is_of_peer = is_peer_request(&operation.payload);
         let is_permitted = (is_of_peer && operation.permissions.is_session_store()) || operation.permissions.is_store();
         if !is_permitted {

@@ -112,7 +112,8 @@ impl Sessions {
         keeper.site().and_then(|_| self.peer_number(None))
     }
 
-    /// Returns true if `number` is a site's queue for the home, and has no capacity for an entry of this size and author.
+    /// Returns true if `number` is a site's queue for the home, and has no capacity for an entry of this size and
+    /// author.
     ///
     /// That queue and the clients' queues may each use what the others leave of the limit for all queues, and at least
     /// half of it. Small authors may use the whole limit, because the clients' queues can grow after the large authors

@@ -48,8 +48,8 @@ pub(super) enum Audience {
     /// The message is not a new publish, but the current value of its topic. Subscribers get it with the retain flag if
     /// it changes the retained table.
     Value,
-    /// A retained value that subscribers also get by direct routing (its *live* copy). A store delivers it only if it was
-    /// delayed in a peer's queue, because subscribers may then have missed the live copy.
+    /// A retained value that subscribers also get by direct routing (its *live* copy). A store delivers it only if it
+    /// was delayed in a peer's queue, because subscribers may then have missed the live copy.
     Silent,
 }
 

@@ -59,7 +59,8 @@ impl Keeper {
         }
     }
 
-    /// Calls `run` with the session store, and schedules the store's next work. Returns `None` if the store is not open.
+    /// Calls `run` with the session store, and schedules the store's next work. Returns `None` if the store is not
+    /// open.
     fn with_sessions<T>(&mut self, run: impl FnOnce(&mut Sessions, &mut Self) -> T) -> Option<T> {
         if !self.is_open() {
             return None;

@@ -173,3 +173,15 @@ fn values_of_an_earlier_release_above_the_limits_stay_and_can_change_but_not_gro
     (0..35).for_each(|index| assert!(home.retain("greedy", &format!("a.{index:02}"), "", "")));
     assert_eq!(home.fill("press", "b"), 4);
 }
+
+#[test]
+fn a_session_store_leaves_the_streams_of_its_former_site_unchanged() {
+    let mut home = Home::with_sessions();
+    home.create("S", json!({ "subjects": ["s"], "max_age": 1_000_000_000 }));
+    home.publish("s", "kept");
+    let own = glocal_core::name::SiteName::parse("plant").ok();
+    home.keeper.set_sites(Sites { session_stores: own.iter().cloned().collect(), own, ..Sites::default() });
+    assert!(home.retain("press", "a", "Glocal-Mqtt-Expiry: 2", "expires"));
+    home.pass(5_000);
+    assert_eq!(home.rows.keys().filter(|key| key.kind == Kind::Message).count(), 1);
+}
