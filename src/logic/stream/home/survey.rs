@@ -107,12 +107,13 @@ impl Home {
             survey.gaps.extend(gaps.into_iter().map(|gap| (*tenant, gap)));
             let refusals = member.keeper.survey_refusals(now.time);
             survey.refusals.extend(refusals.into_iter().map(|refusal| (*tenant, refusal)));
-            if storage.streams > 0 {
+            let has_streams = storage.streams > 0;
+            if has_streams {
                 survey.tenants.push((*tenant, storage));
                 let streams = member.keeper.survey_streams(SURVEY_STREAMS_MAX);
                 survey.streams.extend(streams.into_iter().map(|stream| (*tenant, stream)));
             }
-            if storage.streams > 0 && !member.keeper.is_session_store() {
+            if has_streams && !member.keeper.is_session_store() {
                 survey.queues.extend(queues.into_iter().map(|queue| (*tenant, queue)));
                 let found = member.keeper.survey_copies(SURVEY_COPIES_MAX, now.time);
                 survey.copies.extend(found.copies.into_iter().map(|copy| (*tenant, copy)));

@@ -218,7 +218,8 @@ impl MissingStreams {
         }
         Some(format!(
             "this broker has started without its store, so earlier streams of {names} are missing, with their MQTT \
-             sessions. At a home or a site, publishes fail unless a known stream takes them; restore each tenant with 'glocal stream import --replace', or go on without \
+             sessions. At a home or a site, publishes fail unless a known stream takes them; restore each tenant \
+             with 'glocal stream import --replace', or go on without \
              them with 'glocal stream confirm'"
         ))
     }
