@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use glocal_core::access::bundle::MqttTerms;
 use glocal_core::listener::Listener;
+use glocal_core::mesh::reachability::Graph;
 use glocal_core::name::{NodeId, TenantId};
 use glocal_settings::Reader;
 use glocal_settings::units::SECOND;
@@ -53,7 +54,8 @@ impl Plan {
         all
     }
 
-    /// Gives a home to each tenant that omits the setting and can use an MQTT port: its broker with the highest role.
+    /// Gives a home to each tenant that omits the setting and can use an MQTT port. It is the tenant's broker with
+    /// the highest role, among those that the most brokers with such a port can reach.
     pub(super) fn add_homes_for_mqtt(&mut self) {
         if self.omitted.home.is_empty() || !self.nodes.iter().any(has_mqtt_port) {
             return;
@@ -62,8 +64,20 @@ impl Plan {
         let home_of = |tenant: &TenantPlan| {
             let quotas = self.omitted.home.get(&tenant.id).filter(|_| tenant.streams.is_none())?.quotas;
             let own = brokers.iter().filter(|(node, served)| admits(node, served, tenant)).map(|(node, _)| *node);
-            own.clone().find(|node| has_mqtt_port(node))?;
-            let home = own.min_by_key(|node| (node.role, !node.is_site_of(tenant), &node.id))?;
+            let edges = self.edges.iter().filter(|edge| edge.tenants.contains(&tenant.id));
+            let graph = Graph::new(edges.map(|edge| [&edge.dial, &edge.accept]));
+            let mut ports: BTreeSet<_> = own.clone().filter(|node| has_mqtt_port(node)).map(|node| &node.id).collect();
+            let mut best = (0, BTreeSet::new());
+            while let Some(first) = ports.pop_first() {
+                let mut part = graph.reachable_from(first);
+                part.insert(first);
+                let count = 1 + part.iter().filter(|broker| ports.remove(**broker)).count();
+                if count > best.0 {
+                    best = (count, part);
+                }
+            }
+            let near = own.filter(|node| best.1.contains(&node.id));
+            let home = near.min_by_key(|node| (node.role, !node.is_site_of(tenant), &node.id))?;
             Some(quotas.terms_at(home.id.clone().into()))
         };
         let homes: Vec<_> = self.tenants.iter().map(home_of).collect();

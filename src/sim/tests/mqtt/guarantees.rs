@@ -122,8 +122,11 @@ pub(super) fn check_values(devices: &[Device], reference: &Device) -> Result<(),
             let last = own.get(topic);
             // A refused message can reach subscribers without being retained.
             let is_refused = last.is_some_and(|last| devices[last.0].published[last.1].fate == Fate::Refused);
+            // A publisher's retransmission with QoS 1 makes its message the topic's value again.
+            let mut received = device.received.iter().map(|delivery| delivery.message);
+            let is_repeated = received.rfind(|id| devices[id.0].published[id.1].topic == *topic) == Some(*value);
             ensure!(
-                is_refused || last == Some(value),
+                is_refused || is_repeated || last == Some(value),
                 "device {} has {last:?} for {topic}, not {value:?}",
                 device.number
             );

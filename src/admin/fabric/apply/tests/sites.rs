@@ -188,6 +188,11 @@ fn an_mqtt_port_gives_its_broker_a_store_and_its_tenant_a_home() {
 }
 
 #[test]
+fn a_default_home_is_within_reach_of_the_mqtt_ports() {
+    assert_eq!(stores_after(&fabric(""), &with_ports("", &[], &["r/lone"])), ["home r/lone 1"]);
+}
+
+#[test]
 fn a_store_keeps_its_generation_when_it_becomes_a_site_and_its_name_when_the_site_ends() {
     let fabric = fabric("home = 'r/a'");
     let stores = |sites| stores_after(&fabric, &with_ports("home = 'r/a'", sites, &["r/b"]));

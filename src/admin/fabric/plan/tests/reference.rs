@@ -148,7 +148,7 @@ const TABLES: &[(&str, &str, &[Key])] = &[
         ["owner_only_replies", "boolean", "`false`",
          "If true, no other client may subscribe to a client's reply subjects."],
         ["home", "name of a `[[node]]`, a list of up to 8, or `\"off\"`",
-         "the only broker; with several brokers, no streams",
+         "the only broker, or [one for MQTT](../develop/mqtt.md#stored-sessions); otherwise no streams",
          "Broker that stores the tenant's streams. The broker must serve the tenant in its region, or have an edge \
           that carries the tenant. A home that was chosen by default remains the home when you add brokers. A list \
           names a [cell](../operate/cell.md), whose brokers share a database. If two tenants' homes have a broker in \
