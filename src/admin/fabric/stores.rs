@@ -107,19 +107,26 @@ impl Stores {
     /// for each site in the `held` bundle that the plan lacks.
     pub(crate) fn update_from_plan(&mut self, plan: &Plan, held: Option<&Bundle>) -> Vec<String> {
         let mut notes = Vec::new();
+        let session_brokers = plan.session_brokers();
         for section in held.into_iter().flat_map(Bundle::sections) {
             let id = &section.tenant;
             let planned = plan.tenants.iter().find(|tenant| tenant.id == *id);
             let is_removed = |site: &&Site| planned.is_none_or(|tenant| tenant.site(&site.name).is_none());
-            for Site { name, terms } in section.sites().iter().filter(is_removed) {
+            for site @ Site { name, terms } in section.sites().iter().filter(is_removed) {
+                let keeps_sessions =
+                    session_brokers.get(id).zip(site.broker()).is_some_and(|(all, broker)| all.contains(&broker));
+                let rest = if keeps_sessions {
+                    "its MQTT sessions stay in use".to_owned()
+                } else {
+                    format!("'glocal stream erase {id}' there deletes them")
+                };
                 notes.push(format!(
                     "tenant '{id}': site '{name}' ends, and its messages are no longer copied. Its streams stay on {}, \
-                     and return with the site; 'glocal stream erase {id}' there deletes them",
+                     and return with the site; {rest}",
                     terms.home
                 ));
             }
         }
-        let session_brokers = plan.session_brokers();
         for tenant in &plan.tenants {
             let id = &tenant.id;
             for site in &tenant.sites {

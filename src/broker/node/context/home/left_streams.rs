@@ -49,9 +49,9 @@ pub(super) fn is_store_of(trust: &Trust, tenant: &TenantId) -> bool {
     trust.bundle().section(tenant.as_str()).is_some_and(|section| section.any_store_at(trust.node()).is_some())
 }
 
-pub(crate) fn warning(tenant: &TenantId) -> String {
+fn warning(tenant: &TenantId) -> String {
     format!(
-        "this broker still has streams of '{tenant}', but its bundle names it neither as their home nor as a site; if that is \
-         intended, save them with 'glocal stream export', and delete them with 'glocal stream erase'"
+        "this broker still has streams or MQTT sessions of '{tenant}', but its bundle gives it no store for them; if that \
+         is intended, save them with 'glocal stream export', and delete them with 'glocal stream erase'"
     )
 }

@@ -73,7 +73,7 @@ Examples:
 
 Exports and old copies of the disk stay readable until you destroy their keys.")]
 pub(super) struct Erase {
-    /// Tenant that loses all its streams at this broker.
+    /// Tenant that loses all its streams, MQTT sessions and retained messages at this broker.
     #[arg(value_parser = TenantId::parse, required_unless_present = "orphans")]
     tenant: Option<TenantId>,
     /// Deletes the rows that belong to no tenant, as 'glocal stream check' reports them. Nobody can read them.
@@ -89,7 +89,7 @@ pub(super) struct Erase {
 /// Runs `glocal stream erase`.
 pub(super) fn erase(Erase { tenant, yes, common, .. }: Erase) -> anyhow::Result<ExitCode> {
     let erased = match &tenant {
-        Some(tenant) => format!("all streams of {tenant}"),
+        Some(tenant) => format!("all streams, MQTT sessions and retained messages of {tenant}"),
         None => "all rows that belong to no tenant".to_owned(),
     };
     require_consent(&[format!("this erases {erased} at this broker, and cannot be undone")], yes)?;

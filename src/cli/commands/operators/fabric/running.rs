@@ -140,7 +140,7 @@ pub(super) struct RemoveArgs {
     /// Does not ask for confirmation. A script needs this flag, or --force.
     #[arg(short, long)]
     yes: bool,
-    /// Removes a site or a region even if it may still hold messages that the home lacks.
+    /// Proceeds even if a site, or a broker with an MQTT port, may still hold messages that the home lacks.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -259,8 +259,8 @@ pub(super) fn remove(args: &RemoveArgs) -> anyhow::Result<ExitCode> {
         }
         (_, None) => (None, None),
     };
-    if args.force && kind != "region" && kind != "site" {
-        return Err(usage("--force is only for a site or a region", "leave it out"));
+    if args.force && kind == "tenant" {
+        return Err(usage("--force has no effect for a tenant", "leave it out"));
     }
     let control = args.common.change.control()?.with(args.consent.consent());
     if kind == "region" {

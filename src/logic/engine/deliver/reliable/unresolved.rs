@@ -11,6 +11,8 @@ use glocal_core::count::Drop;
 use glocal_core::delivery::reliable::outgoing::Receipt;
 use glocal_core::limits::{RELIABLE_GIVE_UP_MS, TURN_WORK, WORK_FOUND};
 use glocal_core::mesh::routes::BrokerIndex;
+use glocal_core::mqtt::message::mark_of;
+use glocal_core::mqtt::share::ShareId;
 use glocal_core::name::QueueGroup;
 use glocal_core::table::Match;
 use glocal_core::time::Time;
@@ -97,7 +99,10 @@ impl Retransmitter<'_> {
         if let Some(message) = stored.message(self.tenant, class, seq) {
             let found = self.tenant.table().find(class, message.destination.raw(), &self.tenant.section());
             self.batch.work.add_many(found.weight(), WORK_FOUND);
-            for group in found.groups.iter().filter(|group| !served.contains(&group.name)) {
+            // A marked message reaches the persistent members of MQTT shares through the stores.
+            let is_queued = mark_of(message.headers).is_some();
+            let is_served = |name| served.contains(name) || (is_queued && ShareId::of_stand_in(name).is_some());
+            for group in found.groups.iter().filter(|group| !is_served(&group.name)) {
                 let Some(Replacement::There(broker)) = self.choose_among(group, &stored, &message) else { continue };
                 if let Some(receipt) = receipt {
                     self.accept(flow, &stored, bytes, &mut [member_at(broker, &group.name)], receipt);

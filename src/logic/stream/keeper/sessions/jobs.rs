@@ -3,7 +3,7 @@
 //! A job is a fan-out with one receiver: a member here, or a peer that has announced one. A peer chooses again. The
 //! demand for a share's filter is [`CONNECTED`] while a member is connected, and [`ASLEEP`] otherwise.
 //!
-//! A member that disconnects hands its jobs on if another member is connected. If its session ends, any other member
+//! An offline member hands its jobs on as soon as another member is connected. If its session ends, any other member
 //! gets them.
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::mqtt::message::Message;
 use glocal_core::mqtt::share::{ShareId, is_of_share, take_known_shares, with_known_shares};
 use glocal_core::mqtt::stored::Subscription;
+use glocal_core::name::RawFilter;
 
 use super::entry::{Audience, DemandLevel, ForClient};
 use super::fan_out::FanOut;
@@ -164,6 +165,17 @@ impl Sessions {
             });
             let has_connected = self.filters.all.get(&filter).is_some_and(|holders| holders.summary().has_connected());
             if new == ASLEEP && has_connected {
+                self.maintenance.handing_on.insert(number, 0);
+            }
+        }
+    }
+
+    /// Lets the offline members of a share hand on their jobs, because a member has connected.
+    pub(super) fn wake_share(&mut self, keeper: &mut Keeper, filter: &RawFilter) {
+        let Some(holders) = self.filters.all.get(filter) else { return };
+        keeper.cache.visit(holders.subscriptions().len());
+        for (number, _) in holders.subscriptions() {
+            if self.clients.get(&number).is_some_and(|client| client.attachment.is_none() && !client.has_ended) {
                 self.maintenance.handing_on.insert(number, 0);
             }
         }

@@ -204,11 +204,13 @@ impl Sessions {
 
     /// Continues the session of each store that has become a site under the site's name.
     fn rename_peers(&mut self, keeper: &mut Keeper) {
-        let successor = |(number, peer): (&Number, &Box<Peer>)| {
+        let successor = |(number, peer): (&Number, &Peer)| {
             let site = keeper.sites.successors.get(peer.site.as_ref()?)?;
             if peer.has_ended || self.peer_number(Some(site)).is_some() { None } else { Some((*number, site.clone())) }
         };
-        for (number, site) in self.peers.iter().filter_map(successor).collect::<Vec<_>>() {
+        for (number, site) in
+            self.peers.iter().filter_map(|(number, peer)| successor((number, peer))).collect::<Vec<_>>()
+        {
             self.stop_runs(keeper, number);
             let Some(peer) = self.peers.get_mut(&number) else { continue };
             peer.site = Some(site);

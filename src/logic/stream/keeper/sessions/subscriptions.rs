@@ -1,6 +1,7 @@
 //! Applies MQTT's `SUBSCRIBE` and `UNSUBSCRIBE` to sessions in the store. It passes the changed filters on to the
 //! tenant's other stores and to the broker's routing table.
 
+use glocal_core::mqtt::share::is_of_share;
 use glocal_core::mqtt::stored::{Attachment, Event, NewSubscription, Notice, Subscription};
 use glocal_core::name::RawFilter;
 
@@ -177,6 +178,9 @@ impl Sessions {
             keeper.notify_now(Notice::Interest(filter.clone(), interest));
         }
         self.announce_to_peers(keeper, filter, before, after);
+        if is_of_share(filter) && after.has_connected() && !before.has_connected() {
+            self.wake_share(keeper, filter);
+        }
     }
 
     /// Returns the holders of a filter, which may be new.

@@ -107,3 +107,17 @@ fn the_home_makes_the_jobs_that_a_new_site_could_not_know_of_and_no_others() {
     devices.pass(8000);
     assert_eq!(devices.words(member), "known unknown");
 }
+
+#[test]
+fn the_first_member_that_connects_gets_the_jobs_of_the_sleeping_ones() {
+    for first_at in [HOME, MILL] {
+        let (mut devices, members @ [first, _], boss) = crew([first_at, HOME], 1, PLANT);
+        members.into_iter().for_each(|member| devices.disconnect(member));
+        devices.pass(1000);
+        devices.publish(boss, "jobs.a", "1 2 3 4");
+        devices.pass(1000);
+        devices.connect(first);
+        devices.pass(1000);
+        assert_eq!(devices.all[first].received.len(), 4);
+    }
+}

@@ -19,7 +19,6 @@ use glocal_stream::keeper::{Gap, Receiver};
 
 use super::View;
 use crate::context::controller::enrolment;
-use crate::context::home::left_streams;
 use crate::context::home::recent::Count;
 use crate::context::home::shortages::Shortage;
 use crate::ops::problems::facts::{Remark, Store};
@@ -77,8 +76,14 @@ fn streams_at_session_stores(view: &View<'_>, store: &Store) -> Vec<Remark> {
     let keys: BTreeSet<_> = streams.map(|(key, _)| *key).collect();
     let tenants = keys.into_iter().filter_map(|key| view.tenants.by_key(key)).filter(|tenant| view.shows(tenant.id()));
     let left = tenants.filter(|tenant| tenant.section().session_store_at(&view.context.shared.node).is_some());
-    left.map(|tenant| Remark::new(Reason::StreamsLeft, Some(tenant.id().as_str()), left_streams::warning(tenant.id())))
-        .collect()
+    let remark = |id: &TenantId| {
+        let text = format!(
+            "this broker still has the streams of a removed site of '{id}', beside MQTT sessions that are in use; to \
+             delete only the streams, add the site again, delete them there, and remove the site"
+        );
+        Remark::new(Reason::StreamsLeft, Some(id.as_str()), text)
+    };
+    left.map(|tenant| remark(tenant.id())).collect()
 }
 
 /// Returns a remark if this broker's MQTT port refuses a tenant's clients, because the plan does not know the port.

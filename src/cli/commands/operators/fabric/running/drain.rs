@@ -129,10 +129,12 @@ impl<'d> Drain<'d> {
         }
         // An existing backlog drains before the pause, so that clients are not locked out meanwhile.
         poll(self.control.wait().unwrap_or(BACKLOG_TIMEOUT), || self.backlogs().temporary.is_empty());
-        note("waiting for the last messages of the sites; their brokers admit no client of the tenant meanwhile");
+        note(
+            "waiting for the last messages of the stores that end; their brokers admit no client of the tenant meanwhile",
+        );
         let version = match self.sign(Some(self.pause())) {
             Ok(changed) => changed.applied.bundle_version,
-            Err(error) => return self.ensure_no_obstacles(&[format!("the sites cannot be paused: {error:#}")], state),
+            Err(error) => return self.ensure_no_obstacles(&[format!("the stores cannot be paused: {error:#}")], state),
         };
         let mut left = self.await_brokers(version, "the pause");
         if left.is_empty() {
@@ -179,7 +181,7 @@ impl<'d> Drain<'d> {
         }
         let hint =
             format!("{state}; remove the cause and run the command again, or abandon these messages with --force");
-        Err(with_hint(anyhow!("messages may be left at a site"), hint))
+        Err(with_hint(anyhow!("messages may be left at a store that ends"), hint))
     }
 
     fn pause(&self) -> Pause {

@@ -6,22 +6,26 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use glocal_core::backoff::Backoff;
 use glocal_core::limits::{METERED_REFRESH_MS, REPLICATION_WINDOW_BYTES_MAX};
-use glocal_core::mqtt::RETAINED_STREAM;
+use glocal_core::mqtt::message::Message;
+use glocal_core::mqtt::{EXPIRY_HEADER, RETAINED_STREAM};
 use glocal_core::name::SiteName;
 use glocal_core::time::Time;
 
-use super::super::entry::Item;
+use super::super::entry::{ForPeer, Item};
 use super::super::transit::Transit;
 use super::super::{Number, Sessions};
 use super::PEER_KEY;
 use super::wire::{Entry, Part, PeerBatch, Request};
 use crate::clock::NANOS_PER_MICRO;
+use crate::keeper::publishing::headers::raw_value;
 use crate::keeper::state::cache::READ_BYTES_PER_COST;
 use crate::keeper::{Answer, Keeper, MissingRows, Progress, Target};
 use crate::limits::{COPY_IDLE_MS, COPY_PAUSE_MS_MIN, MQTT_PEER_IDLE_MS_MAX};
 use crate::protocol::{Packed, parse_refusal};
 
 const MICROS_PER_MILLI: u64 = 1000;
+/// Longest wait for the first batch of a run that counts as the link's latency, in milliseconds.
+const FIRST_BATCH_MS_MAX: u64 = 750;
 
 /// Batch whose parts have all arrived.
 #[derive(Debug)]
@@ -47,6 +51,11 @@ pub(super) struct Receiving {
     /// Batches that have yet to be applied, oldest first.
     batches: VecDeque<CompleteBatch>,
     transit: Transit,
+    began_at: Time,
+    /// Time from the start of the run to its first batch, in milliseconds.
+    first_wait_ms: Option<u64>,
+    /// The same for the preceding run, if that has ended because the wait was long. A slow link needs that time.
+    tolerated_wait_ms: u64,
     /// Unpacked size of `batches`, plus the size of the parts, in bytes.
     pub(super) bytes: u64,
     /// True if a part was lost. The complete batches before the gap are still applied.
@@ -110,6 +119,7 @@ impl Receiving {
         self.bytes = bytes;
         self.expected = batch.until;
         self.was_last_empty = batch.entries.is_empty();
+        self.first_wait_ms.get_or_insert(now.micros_since(self.began_at) / MICROS_PER_MILLI);
         let delay_ms = self.transit.delay_ms(last_part.sent_ms, now);
         if !batch.entries.is_empty() {
             let created_at = Time(now.0.saturating_sub(delay_ms.saturating_mul(MICROS_PER_MILLI)));
@@ -139,9 +149,15 @@ impl Sessions {
         let Some(peer) = self.peers.get_mut(&number).filter(|peer| !peer.has_ended) else { return };
         let run = (peer.receiving.run + 1).max(keeper.clock.ns / NANOS_PER_MICRO);
         let expected = self.queues.get(number).map_or(0, |queue| queue.received);
-        let accepts_packed = keeper.quota.compresses;
-        peer.receiving =
-            Receiving { run, accepts_packed, expected, retransmit_ms: COPY_PAUSE_MS_MIN, ..Receiving::default() };
+        let (accepts_packed, began_at) = (keeper.quota.compresses, keeper.now);
+        peer.receiving = Receiving {
+            run,
+            accepts_packed,
+            expected,
+            began_at,
+            retransmit_ms: COPY_PAUSE_MS_MIN,
+            ..Receiving::default()
+        };
         self.inbound.remove(&number);
         self.ask_for_values(keeper, number);
         self.request_batches(keeper, number);
@@ -177,8 +193,7 @@ impl Sessions {
     fn note_refusal(&mut self, number: Number, payload: &[u8]) {
         let Some(peer) = self.peers.get_mut(&number) else { return };
         if !peer.has_answered && parse_refusal(payload).is_some() {
-            // The peer learns of this store only from a request. That must arrive while the sessions that the peer
-            // takes over still accept live copies.
+            // The peer may lack the bundle with this store for a moment, and learns of the store only from a request.
             peer.receiving.retransmit_ms = peer.receiving.retransmit_ms.min(COPY_IDLE_MS);
         }
     }
@@ -245,7 +260,17 @@ impl Sessions {
         };
 
         let waited_ms = keeper.now.micros_since(*created_at) / MICROS_PER_MILLI;
+        let first_wait_ms = receiving.first_wait_ms.unwrap_or(0);
         let rest = match Entry::first_of(&batch.entries) {
+            // Delays are measured against the run's first batch. If that was late itself, an expired message could seem
+            // fresh. The peer states its age again in a new run.
+            Some((entry, _))
+                if first_wait_ms > receiving.tolerated_wait_ms + FIRST_BATCH_MS_MAX && may_expire(&entry) =>
+            {
+                self.begin_run(keeper, number);
+                self.peers.entry(number).and_modify(|peer| peer.receiving.tolerated_wait_ms = first_wait_ms);
+                return Ok(());
+            }
             Some((entry, rest)) => {
                 let entry = Entry { age_ms: entry.age_ms.saturating_add(waited_ms), ..entry };
                 if self.apply(keeper, number, &entry)? == Progress::More {
@@ -287,4 +312,10 @@ impl Sessions {
             self.request_batches(keeper, number);
         }
     }
+}
+
+/// Returns true for a message with a Message Expiry Interval.
+fn may_expire(entry: &Entry) -> bool {
+    let Some(ForPeer { item: Item::Message(.., encoded), .. }) = ForPeer::decode(&entry.body) else { return false };
+    Message::decode(&encoded).is_some_and(|message| raw_value(message.headers, EXPIRY_HEADER).is_some())
 }
