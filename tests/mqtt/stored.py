@@ -43,6 +43,16 @@ async def other_protocols(fabric):
     same(await payloads(await resume(fabric.plant, "at-plant"), 1), [b"far"], "the messages at the site")
 
 
+async def header_of_a_job(fabric):
+    """a publisher cannot hide its message from a stored session by marking it as a job of a shared subscription"""
+    sleeper = await fabric.hub.device(4, "audit", "late/app", clean=False)
+    await sleeper.subscribe("audited", 1)
+    await sleeper.leave()
+    for text, header in [("forged", "Glocal-Mqtt-Share=1"), ("plain", "Unit=bar")]:
+        await fabric.hub.as_agent("late/app", "pub", "audited", text, "--class", "ctrl", "--ack", "--header", header)
+    same(await payloads(await resume(fabric.hub, "audit"), 1), [b"forged"], "the first message")
+
+
 async def has_crossed(writer, witness, topic="native/witness", retain=False):
     await writer.publish(Message(topic, b"", 1, retain=retain))
     await asyncio.sleep(0.05)
@@ -65,4 +75,4 @@ async def rights_in_queues(fabric):
     same(await payloads(await resume(hub, "guarded", "late/reader"), 2), [b"unwritable", b"open"], "the messages")
 
 
-ALL = [other_protocols, rights_in_queues]
+ALL = [other_protocols, header_of_a_job, rights_in_queues]

@@ -15,6 +15,8 @@
 //! A store that sends all topics to another store may lack that store's filters. So it [lists](with_known_shares) the
 //! shares that it knows in each message, and the other store makes the jobs for any further ones.
 
+use std::borrow::Cow;
+
 use super::message::{last_header, with_last_header, without_last_header};
 use crate::hash::fnv1a;
 use crate::name::{QueueGroup, RawFilter};
@@ -104,6 +106,19 @@ pub fn take_known_shares(block: &[u8]) -> Option<(Vec<u8>, Vec<ShareId>)> {
     Some((without_last_header(block)?, list.split(',').filter_map(ShareId::parse).collect()))
 }
 
+/// Returns a publisher's header block without the headers that only stores may add. A forged one would hide the message
+/// from the plain subscribers, or give a share a second job.
+#[inline]
+#[must_use]
+pub fn without_store_headers(block: &[u8]) -> Cow<'_, [u8]> {
+    let names = [JOB_HEADER, KNOWN_HEADER];
+    if names.iter().all(|name| last_header(block, name).is_none()) {
+        return Cow::Borrowed(block);
+    }
+    let lines = block.split_inclusive(|byte| *byte == b'\n');
+    lines.filter(|line| !names.iter().any(|name| line.starts_with(name.as_bytes()))).flatten().copied().collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -118,6 +133,15 @@ mod tests {
         assert_eq!((ShareId::split(&filter("jobs.>")), ShareId::of_job(b"")), (None, None));
         for (block, known) in [(&b""[..], vec![]), (b"NATS/1.0\r\nA: b\r\n\r\n", vec![share, ShareId(7)])] {
             assert_eq!(take_known_shares(&with_known_shares(block, &known)), Some((block.to_vec(), known)));
+        }
+    }
+
+    #[test]
+    fn a_publisher_cannot_add_the_headers_of_the_stores() {
+        let (share, own) = (ShareId(7), &b"NATS/1.0\r\nA: b\r\n\r\n"[..]);
+        let job = share.job_headers(own);
+        for forged in [own.to_vec(), share.job_headers(&job), with_known_shares(&job, &[]), job] {
+            assert_eq!(without_store_headers(&forged), own);
         }
     }
 }

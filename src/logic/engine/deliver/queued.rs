@@ -7,12 +7,13 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use glocal_core::access::identity::{Credential, Principal, Role};
 use glocal_core::count::Drop as DropReason;
 use glocal_core::home_broker::HomeBroker;
 use glocal_core::limits::HEADERS_BYTES_MAX;
 use glocal_core::mqtt::message::{self, Writer};
-use glocal_core::mqtt::share::ShareId;
+use glocal_core::mqtt::share::{ShareId, without_store_headers};
 use glocal_core::mqtt::stored::{Interest, OpenId, Publish, Request, StoreState, StoredReceivers};
 use glocal_core::queue::session::{Dialect, SessionHandle};
 use glocal_core::table::Match;
@@ -224,7 +225,7 @@ impl Ingress<'_> {
         }
         let receivers = if self.mqtt.is_some_and(|mqtt| mqtt.is_value_only) { Queued::NOBODY } else { queued };
         let publish = Publish {
-            message: copy.encode().into(),
+            message: encoded(copy),
             here: receivers.here,
             elsewhere: receivers.elsewhere,
             jobs: if receivers.has_jobs { jobs.into() } else { Box::default() },
@@ -298,7 +299,7 @@ pub(crate) fn queue_unawaited(
     now: Time,
 ) -> Result<(), Full> {
     let publish = Publish {
-        message: copy_of(message, message.sender.credential()).encode().into(),
+        message: encoded(copy_of(message, message.sender.credential())),
         here,
         elsewhere: StoredReceivers::None,
         jobs: jobs.into(),
@@ -355,6 +356,10 @@ fn copy_of<'m>(message: &Message<'m>, author: &'m [u8]) -> message::Message<'m> 
     let Message { destination, reply, headers, payload, .. } = *message;
     let qos = if Facts::read(headers).qos == Some(Qos::Two) { 2 } else { 1 };
     message::Message { qos, author, name: destination.raw().as_str(), reply, headers, payload, ..Default::default() }
+}
+
+fn encoded(copy: message::Message<'_>) -> Bytes {
+    message::Message { headers: &without_store_headers(copy.headers), ..copy }.encode().into()
 }
 
 /// Counts a message that only its live copy can bring to a persistent session.
