@@ -103,8 +103,12 @@ impl Home {
                 items += report.persistent;
                 survey.mqtt.push((*tenant, report));
             }
-            let gaps = member.keeper.survey_gaps(SURVEY_GAPS_MAX, now.time);
-            survey.gaps.extend(gaps.into_iter().map(|gap| (*tenant, gap)));
+            // A session store leaves the streams of a removed site unchanged, so their state is no problem.
+            let serves_streams = !member.keeper.is_session_store();
+            if serves_streams {
+                let gaps = member.keeper.survey_gaps(SURVEY_GAPS_MAX, now.time);
+                survey.gaps.extend(gaps.into_iter().map(|gap| (*tenant, gap)));
+            }
             let refusals = member.keeper.survey_refusals(now.time);
             survey.refusals.extend(refusals.into_iter().map(|refusal| (*tenant, refusal)));
             let has_streams = storage.streams > 0;
@@ -113,7 +117,7 @@ impl Home {
                 let streams = member.keeper.survey_streams(SURVEY_STREAMS_MAX);
                 survey.streams.extend(streams.into_iter().map(|stream| (*tenant, stream)));
             }
-            if has_streams && !member.keeper.is_session_store() {
+            if has_streams && serves_streams {
                 survey.queues.extend(queues.into_iter().map(|queue| (*tenant, queue)));
                 let found = member.keeper.survey_copies(SURVEY_COPIES_MAX, now.time);
                 survey.copies.extend(found.copies.into_iter().map(|copy| (*tenant, copy)));
