@@ -77,7 +77,6 @@ async def device_moves_in_a_cut(fabric):
         states = [message.payload for message in watcher.messages if message.topic == online.topic]
         same([await retained_at(broker, online.topic), states[-1]], [b"online"] * 2, f"the state at {broker.name}")
     await asyncio.gather(*(device.leave() for device in [second, *watchers]))
-    return None
 
 
 ALL = [wills_on_a_slow_link, device_moves_in_a_cut]
