@@ -14,7 +14,7 @@ pub(super) const FIRST_MEMBER: &str = "a queue group's member at a broker withou
 /// The rows that excuse an observation.
 pub(super) const EXCUSES: [&str; 4] = [AT_THIN_BROKER, ACROSS_BORDER, GROUP_SHARES, FIRST_MEMBER];
 /// The other rows. Scripts follow their remedies, so they need no excuse.
-pub(super) const AVOIDED: [&str; 10] = [
+pub(super) const AVOIDED: [&str; 9] = [
     "a request without responders",
     "a reply to a caller behind a metered edge",
     "a burst of `live` jobs for a member behind a slow link",
@@ -23,7 +23,6 @@ pub(super) const AVOIDED: [&str; 10] = [
     "a subscription while its route changes",
     "an inbox in a payload",
     "a response of a store",
-    "a retained message that races with another one",
     "`live` and `tele` during a restart",
 ];
 
