@@ -446,7 +446,7 @@ fn publish_to_session_store(
     // The wait must not end early if it includes the home's acknowledgement of its own copy.
     let may_end_early = queued.is_for_other_stores() && !progress.reached.pending;
     let ticket = part.map(|part| commits.add(part, may_end_early.then(|| message.tenant.key()), now));
-    // The earlier attempt of a retransmission may have left any share to the store.
+    // For a retransmission, the store gets a job for every share, because the first choice of members is unknown.
     let seed = (!progress.earlier.subscribers).then(|| message.seed());
     let jobs = if queued.has_jobs { found.jobs(seed) } else { Box::default() };
     if let Err(Full) = ingress.queue(message, queued, &jobs, ticket, now) {

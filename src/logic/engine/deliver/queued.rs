@@ -318,7 +318,7 @@ pub(crate) fn queue_unawaited(
 #[inline]
 pub(crate) fn ignoring_receivers(shared: &Shared, message: &Message<'_>) -> StoredReceivers {
     match marked_receivers(message) {
-        // The will that a store publishes has no id by which a session could skip it.
+        // A will that a store publishes has no id, so a session could not recognise its queued copy.
         StoredReceivers::All if !message.sender.is_nameless() && is_home_unreachable(shared, message.tenant) => {
             StoredReceivers::Persistent
         }

@@ -14,7 +14,7 @@ use glocal_wire::mqtt::Code;
 use super::MqttSession;
 use super::end::MqttEnd;
 
-/// Longest wait of a `CONNECT` for the opening of its session store to begin, in milliseconds.
+/// Longest time that a `CONNECT` waits until its session store begins to open, in milliseconds.
 const MQTT_STORE_WAIT_MS_MAX: u64 = 3_000;
 
 impl MqttSession {
