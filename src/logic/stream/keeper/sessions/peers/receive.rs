@@ -24,8 +24,6 @@ use crate::limits::{COPY_IDLE_MS, COPY_PAUSE_MS_MIN, MQTT_PEER_IDLE_MS_MAX};
 use crate::protocol::{Packed, parse_refusal};
 
 const MICROS_PER_MILLI: u64 = 1000;
-/// Longest wait for the first batch of a run that counts as the link's latency, in milliseconds.
-const FIRST_BATCH_MS_MAX: u64 = 750;
 
 /// Batch whose parts have all arrived.
 #[derive(Debug)]
@@ -33,8 +31,8 @@ struct CompleteBatch {
     batch: PeerBatch,
     /// Compressed entries. A separate step unpacks them, so that the work counts towards the tenant's turn.
     packed: Option<Packed>,
-    /// Time at which the peer created the batch, by this store's clock.
-    created_at: Time,
+    /// See [`Part::sent_ms`].
+    sent_ms: u64,
 }
 /// State of the series of batches (the *run*) in which this store reads the queue of a peer.
 #[derive(Debug, Default)]
@@ -51,11 +49,6 @@ pub(super) struct Receiving {
     /// Batches that have yet to be applied, oldest first.
     batches: VecDeque<CompleteBatch>,
     transit: Transit,
-    began_at: Time,
-    /// Time from the start of the run to its first batch, in milliseconds.
-    first_wait_ms: Option<u64>,
-    /// The same for the preceding run, if that has ended because the wait was long. A slow link needs that time.
-    tolerated_wait_ms: u64,
     /// Unpacked size of `batches`, plus the size of the parts, in bytes.
     pub(super) bytes: u64,
     /// True if a part was lost. The complete batches before the gap are still applied.
@@ -119,11 +112,9 @@ impl Receiving {
         self.bytes = bytes;
         self.expected = batch.until;
         self.was_last_empty = batch.entries.is_empty();
-        self.first_wait_ms.get_or_insert(now.micros_since(self.began_at) / MICROS_PER_MILLI);
-        let delay_ms = self.transit.delay_ms(last_part.sent_ms, now);
+        self.transit.record(last_part.sent_ms, now);
         if !batch.entries.is_empty() {
-            let created_at = Time(now.0.saturating_sub(delay_ms.saturating_mul(MICROS_PER_MILLI)));
-            self.batches.push_back(CompleteBatch { batch, packed, created_at });
+            self.batches.push_back(CompleteBatch { batch, packed, sent_ms: last_part.sent_ms });
         }
         Some(())
     }
@@ -149,12 +140,11 @@ impl Sessions {
         let Some(peer) = self.peers.get_mut(&number).filter(|peer| !peer.has_ended) else { return };
         let run = (peer.receiving.run + 1).max(keeper.clock.ns / NANOS_PER_MICRO);
         let expected = self.queues.get(number).map_or(0, |queue| queue.received);
-        let (accepts_packed, began_at) = (keeper.quota.compresses, keeper.now);
         peer.receiving = Receiving {
             run,
-            accepts_packed,
+            accepts_packed: keeper.quota.compresses,
             expected,
-            began_at,
+            transit: Transit::new(keeper.now),
             retransmit_ms: COPY_PAUSE_MS_MIN,
             ..Receiving::default()
         };
@@ -251,7 +241,7 @@ impl Sessions {
             keeper.cache.cost += cost;
             return Ok(());
         }
-        let Some(CompleteBatch { batch, created_at, .. }) = receiving.batches.front() else {
+        let Some(CompleteBatch { batch, sent_ms, .. }) = receiving.batches.front() else {
             self.inbound.remove(&number);
             if receiving.has_gap {
                 self.begin_run(keeper, number);
@@ -259,16 +249,13 @@ impl Sessions {
             return Ok(());
         };
 
-        let waited_ms = keeper.now.micros_since(*created_at) / MICROS_PER_MILLI;
-        let first_wait_ms = receiving.first_wait_ms.unwrap_or(0);
+        let waited_ms = receiving.transit.age_ms(*sent_ms, keeper.now);
         let rest = match Entry::first_of(&batch.entries) {
-            // Delays are measured against the run's first batch. If that was late itself, an expired message could seem
-            // fresh. The peer states its age again in a new run.
-            Some((entry, _))
-                if first_wait_ms > receiving.tolerated_wait_ms + FIRST_BATCH_MS_MAX && may_expire(&entry) =>
-            {
+            // An expired message could seem fresh. The peer states its age again in a new run.
+            Some((entry, _)) if receiving.transit.is_doubtful() && may_expire(&entry) => {
+                let transit = receiving.transit.repeated(keeper.now);
                 self.begin_run(keeper, number);
-                self.peers.entry(number).and_modify(|peer| peer.receiving.tolerated_wait_ms = first_wait_ms);
+                self.peers.entry(number).and_modify(|peer| peer.receiving.transit = transit);
                 return Ok(());
             }
             Some((entry, rest)) => {
