@@ -78,6 +78,8 @@ pub(super) struct Client {
     pub(super) will: Option<Box<StoredWill>>,
     /// Number of the connection on whose behalf the store has published the will.
     pub(super) published_will: Option<u32>,
+    /// Number of the last connection that has retained a message. It is not stored.
+    pub(super) retaining_connection: Option<u32>,
     /// Subscriptions by the keyed hash of their text.
     pub(super) subscriptions: BTreeMap<u64, Box<Subscription>>,
     pub(super) packet_ids: BTreeSet<PacketId>,

@@ -90,7 +90,8 @@ impl Sessions {
         done!(self.catch_up(keeper)?);
         self.maintenance.slowing_peer = None;
         let source = publish.key.as_ref().and_then(|key| self.by_key.get(key)).copied().unwrap_or(NO_SOURCE);
-        let earlier = self.earlier_work(source, publish);
+        let writer = Message::decode(&publish.message).and_then(|message| message.writer);
+        let earlier = self.earlier_work(source, publish, writer);
         if earlier == EarlierWork::Complete {
             return Ok(Progress::Done(None));
         }
@@ -119,6 +120,11 @@ impl Sessions {
         let fan_out = FanOut::new(publish.message.clone(), keeper.clock.ns, here, elsewhere, source);
         let fan_out = FanOut { may_drop: !is_awaited, jobs, ..fan_out };
         let outcome = done!(self.retain(keeper, &fan_out)?);
+        if let Some(writer) = writer
+            && let Some(client) = self.clients.get_mut(&source)
+        {
+            client.retaining_connection = Some(writer.connection);
+        }
         if let Some(open) = publish.packet_id {
             let is_refused = matches!(outcome, Outcome::Refused(_));
             let fingerprint = if is_refused { unretained_fingerprint(open.fingerprint) } else { open.fingerprint };
@@ -131,10 +137,8 @@ impl Sessions {
 
     /// Returns the work that a publish must skip because it is a duplicate. A known packet id alone proves nothing,
     /// because rows from a backup lack the later releases of ids.
-    fn earlier_work(&self, source: Number, publish: &Publish) -> EarlierWork {
-        if publish.here == StoredReceivers::None
-            && Message::decode(&publish.message).is_some_and(|message| message.writer.is_some())
-        {
+    fn earlier_work(&self, source: Number, publish: &Publish, writer: Option<Writer>) -> EarlierWork {
+        if publish.here == StoredReceivers::None && writer.is_some() {
             return EarlierWork::Queued;
         }
         let Some((client, open)) = self.clients.get(&source).zip(publish.packet_id) else {
@@ -149,11 +153,13 @@ impl Sessions {
         let is_same_request = known == PacketIdUse { fingerprint: open.fingerprint, sent_at: publish.sent_at };
         // Old rows have the fingerprint 0, which matches any message.
         let is_same_message = known.fingerprint == open.fingerprint || known.fingerprint == 0;
-        if is_same_request || (open.is_duplicate && is_same_message) {
-            EarlierWork::Complete
-        } else {
-            EarlierWork::Nothing
+        let is_duplicate = is_same_request || (open.is_duplicate && is_same_message);
+        if !is_duplicate {
+            return EarlierWork::Nothing;
         }
+        // The retransmission of an earlier value with QoS 1 looks like a new one, and may have replaced this value.
+        let may_be_replaced = writer.is_some_and(|writer| client.retaining_connection == Some(writer.connection));
+        if may_be_replaced { EarlierWork::Queued } else { EarlierWork::Complete }
     }
 
     /// Returns true if a publish would overtake the retransmission of an earlier publish that was refused.

@@ -275,6 +275,26 @@ fn a_refused_value_of_qos_2_is_retained_by_its_retransmission_after_a_start() {
 }
 
 #[test]
+fn a_retransmitted_value_of_qos_1_does_not_outlast_the_next_one_of_qos_2() {
+    let mut devices = small_stores(MqttTerms::default());
+    let [press, other] = ["press", "other"].map(|name| devices.add(name, HOME));
+    let old = Packet { name: "state", payload: "old", qos: 1, is_retained: true, id: None };
+    let new = Packet { payload: "new", qos: 2, id: Some(7), ..old };
+    for (packets, expected) in [(&[old, new][..], "new"), (&[old, new], "new"), (&[new], "foreign")] {
+        devices.retain(other, "state", "foreign");
+        for packet in packets {
+            assert_eq!(devices.send(press, *packet), json!({ "queued": true }));
+        }
+        assert_eq!(devices.table(HOME)["state"], expected);
+        devices.pass(1000);
+        devices.kill(HOME);
+        [press, other].into_iter().for_each(|device| devices.connect(device));
+        devices.pass(1000);
+        devices.all[press].is_repeating = true;
+    }
+}
+
+#[test]
 fn a_value_that_ends_is_credited_to_its_writer() {
     let mut devices = small_stores(MqttTerms::default());
     let [press, greedy] = ["press", "greedy"].map(|name| devices.add(name, HOME));
