@@ -2,6 +2,8 @@
 
 use super::*;
 
+const SPREADING_MS_MAX: u64 = 3_600_000;
+
 /// Returns a fabric at rest in which each broker but the home has a session store.
 fn with_stores(edges: &[graph::Ends], devices: impl IntoIterator<Item = Device>) -> Fabric {
     let mut plan = Plan::fixed(edges, &[1]);
@@ -68,6 +70,12 @@ fn each_store_of_a_star_gets_only_its_own_messages() {
     let topics: Vec<&'static str> = (1..=stores).map(|node| &*format!("orders/{node}").leak()).collect();
     let subscribers = (1..).zip(&topics).map(|(node, topic)| subscriber(node, node, topic));
     let mut fabric = with_stores(&edges, [Device::new(0, 1, Version::V5)].into_iter().chain(subscribers));
+    // Each store gets a row for the filter of each other store. No device notices that work, so it outlasts the rest.
+    while (1..=stores).any(|node| fabric.disks[node].row_count() < stores) {
+        assert!(fabric.world.now < Time::from_millis(SPREADING_MS_MAX), "the filters do not reach all stores");
+        fabric.pass(1_000);
+    }
+    fabric.settle().unwrap();
     let [at_home, at_store] = [0, stores].map(|node| fabric.disks[node].row_count());
     println!(
         "{stores} stores rest after {} ms; the home has {at_home} rows, and a store {at_store}",
