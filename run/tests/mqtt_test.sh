@@ -60,7 +60,7 @@ print_plan() {
     printf '[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n'
     printf '[[agent]]\nname = "%s"\nregion = "site"\ntenant = "acme"\n' app press meter gateway guest thief
     printf '[[tenant]]\nid = "small"\nregions = ["site"]\nhome = "site/hub"\nsessions_max = 2\n'
-    printf '[[tenant]]\nid = "tight"\nregions = ["site"]\nhome = "site/hub"\nstream_bytes = "100 KiB"\n'
+    printf '[[tenant]]\nid = "tight"\nregions = ["site"]\nhome = "site/hub"\nstream_bytes = "100 KiB"\nmqtt = { retained_percent = 1 }\n'
     printf '[[tenant]]\nid = "late"\nregions = ["site"]\nhome = "site/hub"\n'
     printf '[[tenant.site]]\nname = "plant"\nbroker = "site/plant"\n'
     printf '[[agent]]\nname = "%s"\nregion = "site"\ntenant = "late"\n' app reader thief

@@ -77,8 +77,8 @@ async def full_streams(fabric):
 
 async def refused_retaining(fabric):
     """a message that cannot be retained is delivered once; MQTT 5 gets a reason code, and 3.1.1 no acknowledgement"""
-    # The plan gives this tenant's streams less room than the message needs.
-    message = Message("state", bytes(500_000), 1, retain=True)
+    # The plan lets this tenant retain 1 KiB. The message must fit the queue for the home, which a new store uses for all topics.
+    message = Message("state", bytes(2_000), 1, retain=True)
     device = await fabric.plant.device(5, agent="tight/app")
     await device.subscribe("state", 1)
     await require_unanswered(await fabric.plant.device(4, agent="tight/app"), message)
