@@ -34,6 +34,7 @@ mod fake_link_crypto;
 pub mod filters;
 mod forge;
 pub mod graph;
+mod hosting;
 mod liar;
 mod lines;
 pub mod load;

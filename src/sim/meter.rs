@@ -17,20 +17,18 @@ pub enum Kind {
     Lane,
     /// A session fills a write buffer for its client.
     Write,
-    /// The home runs steps, and begins commits.
+    /// The home takes requests, runs steps, begins commits, and sends responses.
     Steps,
     /// The home processes rows that the store has read.
     Rows,
     /// The home processes the result of a commit.
     Stored,
-    /// The home processes a replicated batch for a source or mirror.
-    Copied,
+    /// The home learns of queued requests, and takes replicated batches for its sources and mirrors.
+    News,
     /// The home discards a tenant's state, to reload it from the store.
     Reopen,
-    /// The home's port changes its subscriptions.
-    Subjects,
-    /// The home's port sends responses.
-    Answers,
+    /// The home sends the responses that have waited for its commands in the control plane.
+    Applied,
     /// The broker publishes advisories and republished messages.
     Advisories,
 }

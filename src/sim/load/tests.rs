@@ -142,10 +142,11 @@ fn inputs_of_a_home_have_a_text_form_and_reach_every_kind_of_turn() {
     let mut kinds = Vec::new();
     let refusals = store::run(&text.parse().unwrap(), &mut |kind, turn| kinds.push((kind, turn()))).unwrap();
     assert_eq!(refusals, 0);
-    for kind in [Kind::Steps, Kind::Rows, Kind::Stored, Kind::Copied, Kind::Reopen, Kind::Subjects] {
+    for kind in [Kind::Steps, Kind::Rows, Kind::Stored, Kind::News, Kind::Reopen, Kind::Applied] {
         assert!(kinds.iter().any(|(of, _)| *of == kind), "{kind:?}");
     }
-    for kind in [Kind::Answers, Kind::Advisories] {
-        assert!(kinds.iter().any(|(of, units)| *of == kind && *units > 0), "{kind:?}");
-    }
+    assert!(kinds.iter().any(|(of, units)| *of == Kind::Advisories && *units > 0));
+    // The second stream does not exist.
+    let with_refusal = "store 1 stream ; 2 info each=1".parse().unwrap();
+    assert_eq!(store::run(&with_refusal, &mut |_, turn| _ = turn()).unwrap(), 1);
 }

@@ -1,34 +1,27 @@
 //! Measures the cost of each *turn*, the work done without a pause, at the broker that stores a tenant's streams (its
-//! *home*). It runs an arbitrary [`Input`] of one tenant on one broker whose store is a map.
-//!
-//! The measurement performs the home's actions as the node's tasks do: a port sends the responses, and an internal
-//! session publishes advisories and republished messages. One client session receives all of them.
+//! *home*). It runs an arbitrary [`Input`] of one NATS client on one broker, with the real [`Host`] and a map of rows.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use bytes::Bytes;
-use glocal_core::limits::{CONSUMERS_DEFAULT, STREAM_BYTES_DEFAULT, STREAM_READ_BYTES, STREAMS_DEFAULT};
-use glocal_core::name::{Filter, RawFilter, RawName};
-use glocal_core::policy::Read;
-use glocal_core::queue::sched::Drops;
-use glocal_core::queue::session::SessionHandle;
-use glocal_core::site::COPY_PREFIX;
-use glocal_core::tenant::Tenant;
+use bytes::{Buf as _, BytesMut};
+use glocal_core::access::bundle::{Section, StreamTerms};
+use glocal_core::keys::TenantKey;
+use glocal_core::limits::{MAX_PAYLOAD_BYTES_CEILING, STREAM_READ_BYTES};
 use glocal_core::time::Time;
 use glocal_engine::driver::Command;
 use glocal_engine::session::advisory::{Advisor, AdvisoryPublisher, Next};
-use glocal_engine::session::client::Effects;
-use glocal_engine::session::home_port::{Port, Response};
-use glocal_engine::shared::home_queues::token;
-use glocal_stream::home::{Action, Changes, Home, Terms};
-use glocal_stream::keeper::{Address, Answer, Operation, Permissions, Quota, Target};
-use glocal_stream::store::Term;
+use glocal_host::{Host, Job, JobResult};
+use glocal_stream::store::{TenantChanges, Term};
+use glocal_wire::nats::ConnectOptions;
+use glocal_wire::nats::client::{self, ClientLimits, ServerNext, ServerOp};
 
-use crate::filters::site::{Site, sites};
+use crate::hosting::{self, Jobs};
+use crate::load::net::Net;
+use crate::load::peer::{Peer, Protocol};
 use crate::meter::{Kind, Meter};
 use crate::oracle::Violation;
-use crate::rows::{RowMap, clock_at};
+use crate::rows::RowMap;
 
 mod input;
 mod messages;
@@ -41,10 +34,10 @@ use messages::{Message, Repetition};
 const STEP_BYTES_MAX: usize = 8 * 1000 * 1000;
 /// Maximum number of rounds for one input.
 const ROUNDS_MAX: usize = 3_000;
-/// Number of tokens in the session's inbox, before the last one.
-const INBOX_TOKENS: usize = 10;
-/// Address token that identifies replication requests.
-const COPY_TOKEN: u64 = u64::MAX;
+/// Reply subject of the client. It has many tokens, so that many wildcards can nearly match it.
+const INBOX: &[u8] = b"a.a.a.a.a.a.a.a.a.a.z";
+/// Number of its tokens before the last one.
+const INBOX_TOKENS: usize = INBOX.len() / 2;
 /// Time without work after which a step is complete, in milliseconds.
 const REST_MS: u64 = 100;
 /// Time that the verb `wait` lets pass, in milliseconds.
@@ -55,294 +48,243 @@ const ROUND_MICROS_MIN: u64 = 100;
 const ERROR_MARK: &[u8] = b"\"error\":{\"";
 /// Number of positions at the start of a response that are searched for [`ERROR_MARK`].
 const ERROR_SEARCH_BYTES: usize = 100;
-const QUOTA: Quota = Quota {
-    bytes: STREAM_BYTES_DEFAULT,
-    streams: STREAMS_DEFAULT,
-    consumers: CONSUMERS_DEFAULT,
-    payload_bytes: 1 << 20,
-    is_replicated: false,
-    ignores_replicas: false,
-    compresses: true,
-};
+const CLIENT_LIMITS: ClientLimits =
+    ClientLimits { line_bytes_max: 4096, payload_bytes_max: MAX_PAYLOAD_BYTES_CEILING as usize };
 
 /// State of the measurement of one input.
 struct Run<'r, 'm> {
-    site: Site,
-    tenant: Arc<Tenant>,
-    home: Home,
+    net: Net,
+    tenant: TenantKey,
+    host: Host<Jobs>,
+    /// Time of the host's next turn, unless it gets input earlier.
+    wakes_at: Option<Time>,
     rows: RowMap,
-    port: Port,
-    advisor: Advisor,
+    advisor: Arc<Advisor>,
     publishers: Vec<AdvisoryPublisher>,
-    effects: Effects,
-    session: Arc<SessionHandle>,
-    /// Reply address of `session`.
-    address: Address,
+    session: Peer,
+    /// Bytes of the client that its session has not consumed.
+    input: BytesMut,
     last_sid: u32,
     /// Reply subjects of the unacknowledged deliveries.
     delivered: Vec<String>,
     /// Number of error responses.
     refusals: usize,
-    now: Time,
     rounds: usize,
     meter: &'r mut Meter<'m>,
-}
-
-/// Client with all permissions.
-struct Owner;
-
-impl Permissions for Owner {
-    fn is_own(&self) -> bool {
-        true
-    }
-
-    fn is_store(&self) -> bool {
-        true
-    }
-
-    fn of_agent(&self, _: &str) -> Option<Arc<dyn Permissions>> {
-        Some(Arc::new(Self))
-    }
-
-    fn writes_all(&self, _: &RawFilter) -> bool {
-        true
-    }
-
-    fn may_read(&self, _: &RawFilter) -> bool {
-        true
-    }
-
-    fn may_write(&self, _: RawName<'_>) -> bool {
-        true
-    }
 }
 
 /// Runs an input from the beginning. Returns the number of operations that the home has refused.
 ///
 /// # Errors
-/// Fails if the broker cannot be built.
+/// Fails if the broker cannot be built, or if it ends the client's session.
 pub fn run(input: &Input, meter: &mut Meter<'_>) -> Result<usize, Violation> {
-    let mut run = Run::new(meter).ok_or_else(|| Violation("the home cannot be built".to_owned()))?;
-    let inbox = Arc::clone(&run.address.inbox);
-    run.subscribe(&inbox);
+    let net = Net::new(1, Vec::new(), 1)?;
+    let mut run = Run::new(net, meter).ok_or_else(|| Violation("the home cannot be built".to_owned()))?;
+    let options = ConnectOptions { verbose: false, pedantic: false, headers: true, ..ConnectOptions::default() };
+    client::encode_connect_into(&mut run.input, &options);
+    run.subscribe(INBOX)?;
     for step in &input.steps {
-        run.step(step);
+        run.step(step)?;
     }
     Ok(run.refusals)
 }
 
 impl<'r, 'm> Run<'r, 'm> {
-    fn new(meter: &'r mut Meter<'m>) -> Option<Self> {
-        let mut site = sites(1, &[], 1).ok()?.pop()?;
+    fn new(mut net: Net, meter: &'r mut Meter<'m>) -> Option<Self> {
+        let site = net.sites.first_mut()?;
         site.driver.apply(Command::EndStartup);
         let tenant = site.tenant(0)?;
-        let session = site.open_session(0)?;
-        let shared = &site.shared;
-        let inbox = format!("{}z", "a.".repeat(INBOX_TOKENS)).into();
-        let address = Address { inbox, origin: shared.own, token: token(session.id(), shared.incarnation()) };
-        let mut home = Home::default();
-        home.set(tenant.key(), Terms { permissions: Some(Arc::new(Owner)), ..Terms::new(QUOTA) }, tenant.memory(), 1);
+        let mut section = Section::clone(&tenant.section());
+        section.set_streams(Some(StreamTerms::new(site.shared.node.clone())));
+        site.shared.tenants().renew([Arc::new(section)]).ok()?;
+        let advisor = Arc::new(Advisor::new(Arc::clone(&site.shared)));
         Some(Self {
-            port: Port::open(shared, Arc::clone(&tenant)),
-            advisor: Advisor::new(Arc::clone(shared)),
-            site,
-            tenant,
-            home,
+            tenant: tenant.key(),
+            host: hosting::start(&site.shared, Arc::clone(&advisor), net.now, 1),
+            wakes_at: Some(net.now),
             rows: RowMap::default(),
+            advisor,
             publishers: Vec::new(),
-            effects: Effects::default(),
-            session,
-            address,
+            session: Peer::new(Protocol::Nats, site, 0, 0)?,
+            input: BytesMut::new(),
             last_sid: 0,
             delivered: Vec::new(),
             refusals: 0,
-            now: Time::from_millis(1),
             rounds: 0,
+            net,
             meter,
         })
     }
 
-    fn step(&mut self, step: &Step) {
-        let tenant = self.tenant.key();
+    fn step(&mut self, step: &Step) -> Result<(), Violation> {
         match step.verb {
             Verb::Sub => {
-                for at in 0..step.times {
-                    self.subscribe(&Repetition { step, at }.filter());
-                }
+                (0..step.times).try_for_each(|at| self.subscribe(Repetition { step, at }.filter().as_bytes()))?
             }
-            Verb::Wait => self.now = self.now.plus_millis(WAIT_MS),
-            Verb::Restart => run_uncounted(self.meter, Kind::Reopen, || self.home.reopen(tenant)),
+            Verb::Wait => self.net.now = self.net.now.plus_millis(WAIT_MS),
+            Verb::Restart => {
+                run_uncounted(self.meter, Kind::Reopen, || self.host.reopen(self.tenant));
+                self.wakes_at = Some(self.net.now);
+            }
             _ => {}
         }
-        self.site.commit(self.now);
-        let mut bytes = 0;
         for at in 0..step.times {
             for Message { subject, headers, payload } in (Repetition { step, at }).messages(&mut self.delivered) {
-                bytes += subject.len() + headers.len() + payload.len();
-                while !self.home.has_capacity(tenant) && self.round() {}
-                let reply = Some(self.address.clone());
-                self.offer(&subject, headers.into(), payload.into(), reply);
+                let (out, subject) = (&mut self.input, subject.as_bytes());
+                let encoded = if headers.is_empty() {
+                    client::encode_pub_into(out, subject, INBOX, &payload)
+                } else {
+                    client::encode_hpub_into(out, subject, INBOX, headers.as_bytes(), &payload)
+                };
+                encoded.map_err(|error| Violation(error.to_string()))?;
             }
-            if bytes >= STEP_BYTES_MAX || self.rounds >= ROUNDS_MAX {
+            if self.input.len() >= STEP_BYTES_MAX {
                 break;
             }
         }
-        while self.round() {}
+
+        while self.rounds < ROUNDS_MAX
+            && let Some(time) = self.next_round_at()
+        {
+            self.rounds += 1;
+            self.net.now = time.max(self.net.now.plus_micros(ROUND_MICROS_MIN));
+            self.feed_session()?;
+            self.run_host();
+            self.run_publisher();
+            self.read_responses()?;
+        }
+        Ok(())
     }
 
-    fn subscribe(&mut self, filter: &str) {
-        let principal = self.session.principal();
-        let Ok(filter) = Filter::qualify(principal.tenant(), filter.as_bytes()) else { return };
-        let Ok(permit) = self.site.shared.policy().authorize(principal, Read(filter)) else { return };
+    fn subscribe(&mut self, filter: &[u8]) -> Result<(), Violation> {
         self.last_sid += 1;
-        let session = Arc::clone(&self.session);
-        let tag = Box::default();
-        self.site.driver.apply(Command::Subscribe {
-            session,
-            sid: self.last_sid,
-            tag,
-            permit,
-            queue: None,
-            local_only: false,
-        });
+        client::encode_sub_into(&mut self.input, filter, b"", self.last_sid.to_string().as_bytes())
+            .map_err(|error| Violation(error.to_string()))
     }
 
-    fn offer(&mut self, subject: &str, headers: Bytes, payload: Bytes, reply: Option<Address>) {
-        let operation =
-            Operation { subject: subject.into(), headers, payload, reply, permissions: Arc::new(Owner), mqtt: None };
-        self.home.offer(self.tenant.key(), operation);
+    /// Returns `None` if nothing has work soon.
+    fn next_round_at(&self) -> Option<Time> {
+        if !self.input.is_empty() || !self.publishers.is_empty() {
+            return Some(self.net.now);
+        }
+        self.wakes_at.filter(|time| *time <= self.net.now.plus_millis(REST_MS))
     }
 
-    /// Gives a turn to the home, its port and its publisher. Returns false if none has work soon.
-    fn round(&mut self) -> bool {
-        let is_sending = self.port.is_waiting() || !self.publishers.is_empty();
-        let wakes_at = if is_sending { Some(self.now) } else { self.home.wakes_at() };
-        let Some(time) = wakes_at else { return false };
-        if time > self.now.plus_millis(REST_MS) || self.rounds >= ROUNDS_MAX {
-            return false;
-        }
-        self.rounds += 1;
-        self.now = time.max(self.now.plus_micros(ROUND_MICROS_MIN));
-
-        let now = clock_at(self.now);
-        let mut actions = Vec::new();
-        run_uncounted(self.meter, Kind::Steps, || actions = self.home.poll(now));
-        for action in actions {
-            self.carry_out(action);
-        }
-        if self.port.is_waiting() {
-            (self.meter)(Kind::Answers, &mut || {
-                self.port.retry(&self.site.shared, now.time, &mut self.effects.batch);
-                self.effects.flush(&self.site.shared, now.time);
-                self.effects.batch.work.units()
-            });
-        }
-        self.run_publisher();
-        self.port.take_reports();
-        let tenant = self.tenant.key();
-        self.home.set_unsent(tenant, self.advisor.unsent_bytes(tenant) + self.port.unsent_bytes());
-        self.session.inbox().with(|lanes| lanes.fill(usize::MAX, now.time, &mut Vec::new(), &mut Drops::new()));
-        true
-    }
-
-    fn carry_out(&mut self, action: Action) {
-        let now = clock_at(self.now);
-        match action {
-            Action::Own(tenant) => self.home.owned(tenant, Ok(Term(1)), now),
-            Action::Read(tenant, ranges) => {
-                let rows = self.rows.read(&ranges, STREAM_READ_BYTES);
-                run_uncounted(self.meter, Kind::Rows, || self.home.read(tenant, Ok(rows), now));
+    /// Passes input to the session until it must wait, so that the home finds a backlog.
+    fn feed_session(&mut self) -> Result<(), Violation> {
+        while !self.input.is_empty() {
+            let used = self.session.on_bytes(&self.input, self.net.now, &mut self.net.effects)?;
+            self.input.advance(used);
+            let effects = &self.net.effects;
+            let goes_on = !effects.waits && (effects.more || used > 0 || !effects.commands.is_empty());
+            self.carry_out_effects();
+            if !goes_on {
+                break;
             }
-            Action::Commit(track, changes) => {
-                for Changes { deleted, written, .. } in changes {
+        }
+        Ok(())
+    }
+
+    fn carry_out_effects(&mut self) {
+        let effects = &mut self.net.effects;
+        effects.flush(&self.net.sites[0].shared, self.net.now);
+        effects.replies.clear();
+        effects.allowances.clear();
+        let commands = std::mem::take(&mut effects.commands);
+        self.apply(commands);
+    }
+
+    fn apply(&mut self, commands: Vec<Command>) {
+        let site = &mut self.net.sites[0];
+        for command in commands {
+            site.driver.apply(command);
+        }
+        site.commit(self.net.now);
+    }
+
+    /// Gives the host a turn, and completes its jobs at once.
+    fn run_host(&mut self) {
+        self.host.environment().set_time(self.net.now);
+        self.take_news();
+        run_uncounted(self.meter, Kind::Steps, || self.wakes_at = self.host.turn());
+        for job in self.host.environment().take_started() {
+            let (kind, done) = self.complete(job);
+            run_uncounted(self.meter, kind, || self.host.on_done(done));
+            self.wakes_at = Some(self.net.now);
+        }
+        self.take_news();
+    }
+
+    fn take_news(&mut self) {
+        let queues = &self.net.sites[0].shared.reliable.home;
+        if let Poll::Ready(news) = queues.poll_events(&Context::from_waker(Waker::noop())) {
+            run_uncounted(self.meter, Kind::News, || self.host.on_news(news));
+            self.wakes_at = Some(self.net.now);
+        }
+    }
+
+    /// Returns the result of a job, with the kind of the turn that processes it.
+    fn complete(&mut self, job: Job) -> (Kind, JobResult) {
+        match job {
+            Job::List => (Kind::Rows, JobResult::Listed(Ok(Vec::new()))),
+            Job::Own(tenant, _) => (Kind::Rows, JobResult::Owned(tenant, Ok(Term(1)), None)),
+            Job::Read(tenant, _, ranges) => {
+                (Kind::Rows, JobResult::Read(tenant, Ok(self.rows.read(&ranges, STREAM_READ_BYTES))))
+            }
+            Job::Commit(track, changes) => {
+                for TenantChanges { deleted, written, .. } in changes {
                     self.rows.change(&deleted, written);
                 }
-                run_uncounted(self.meter, Kind::Stored, || self.home.stored(track, &Ok(()), now));
+                (Kind::Stored, JobResult::Stored(track, Ok(())))
             }
-            Action::Subscribe(_, filters, _) => {
-                run_uncounted(self.meter, Kind::Subjects, || {
-                    drop(self.port.subscribe(&self.site.shared, Some(&filters)));
-                });
+            Job::CatchUp => (Kind::Stored, JobResult::CaughtUp),
+            Job::Apply { commands, done, .. } => {
+                self.apply(commands);
+                (Kind::Applied, done)
             }
-            Action::Send(_, answers) => self.send(answers),
-            Action::Announce(..) | Action::Report(..) => {}
+            Job::ClosePorts { closings, .. } => {
+                self.apply(closings.into_iter().map(|(_, close)| close).collect());
+                (Kind::Applied, JobResult::Nothing)
+            }
         }
     }
 
-    fn send(&mut self, answers: Vec<Answer>) {
-        let is_of_copy = |answer: &Answer| match &answer.target {
-            Target::Store { .. } => true,
-            Target::Requester { to, .. } => to.token == COPY_TOKEN,
-            Target::Subject(_)
-            | Target::Republished(_)
-            | Target::Publisher(..)
-            | Target::Broker(_)
-            | Target::Log(_) => false,
-        };
-        let (of_copies, answers): (Vec<_>, Vec<_>) = answers.into_iter().partition(is_of_copy);
-        for answer in of_copies {
-            self.pass_replication(answer);
-        }
-        self.delivered.extend(answers.iter().map(|answer| answer.reply.clone()).filter(|reply| !reply.is_empty()));
-        let is_refusal = |answer: &&Answer| {
-            answer.payload.windows(ERROR_MARK.len()).take(ERROR_SEARCH_BYTES).any(|text| text == ERROR_MARK)
-        };
-        self.refusals += answers.iter().filter(is_refusal).count();
-
-        let Self { site, tenant, port, advisor, effects, now, .. } = self;
-        let mut answers = answers.into_iter();
-        (self.meter)(Kind::Answers, &mut || {
-            effects.batch.work.begin();
-            for Answer { target, reply, headers, payload, is_delivery, .. } in answers.by_ref() {
-                match target {
-                    Target::Requester { to, shown } => {
-                        let response = Response { to, shown, reply, headers, payload, is_delivery };
-                        port.send(&site.shared, response, *now, &mut effects.batch);
-                    }
-                    Target::Subject(name) => advisor.publish(tenant, name, payload, *now),
-                    Target::Republished(subject) => advisor.republish(tenant, &subject, headers, payload, *now),
-                    Target::Store { .. } | Target::Publisher(..) | Target::Broker(_) | Target::Log(_) => {}
-                }
-            }
-            effects.flush(&site.shared, *now);
-            effects.batch.work.units()
-        });
-    }
-
-    /// Passes a replication request to its origin stream, or the response back. Both streams are in this home.
-    fn pass_replication(&mut self, Answer { target, reply, headers, payload, .. }: Answer) {
-        let tenant = self.tenant.key();
-        match target {
-            Target::Store { stream, .. } => {
-                let reply = Address { inbox: reply.into(), origin: self.site.shared.own, token: COPY_TOKEN };
-                self.offer(&format!("{COPY_PREFIX}{stream}"), headers, payload, Some(reply));
-            }
-            Target::Requester { to, .. } => {
-                run_uncounted(self.meter, Kind::Copied, || {
-                    self.home.on_replication_response(tenant, None, &to.inbox, &headers, payload);
-                });
-            }
-            Target::Subject(_)
-            | Target::Republished(_)
-            | Target::Publisher(..)
-            | Target::Broker(_)
-            | Target::Log(_) => {}
-        }
-    }
-
-    /// Gives the publisher a turn, if it has messages.
+    /// Gives the publisher of advisories a turn, if it has messages.
     fn run_publisher(&mut self) {
         if let Poll::Ready(woken) = self.advisor.poll_woken(&Context::from_waker(Waker::noop())) {
             self.publishers.extend(woken);
         }
         let Some(mut publisher) = self.publishers.pop() else { return };
+        let Net { sites, effects, now, .. } = &mut self.net;
         let mut next = Next::Rest;
         (self.meter)(Kind::Advisories, &mut || {
-            next = self.advisor.turn(&mut publisher, self.now, &mut self.effects);
-            self.effects.flush(&self.site.shared, self.now);
-            self.effects.batch.work.units()
+            next = self.advisor.turn(&mut publisher, *now, effects);
+            effects.flush(&sites[0].shared, *now);
+            effects.batch.work.units()
         });
+        self.carry_out_effects();
+        self.take_news();
         if next == Next::Rest { self.advisor.park(publisher) } else { self.publishers.push(publisher) }
+    }
+
+    /// Reads all messages for the client, and notes its deliveries and refusals.
+    fn read_responses(&mut self) -> Result<(), Violation> {
+        let Some(handle) = self.session.handle() else { return Ok(()) };
+        self.net.read(handle);
+        let output = self.net.last_read_bytes();
+        let mut rest = output.as_slice();
+        while let ServerNext::Op { op, bytes } =
+            client::next_server_op(rest, &CLIENT_LIMITS).map_err(|error| Violation(error.to_string()))?
+        {
+            rest = &rest[bytes..];
+            let ServerOp::Msg { sid: b"1", reply, payload, .. } = op else { continue };
+            if reply.starts_with(b"$JS.ACK.") {
+                self.delivered.push(String::from_utf8_lossy(reply).into_owned());
+            }
+            let is_refusal = payload.windows(ERROR_MARK.len()).take(ERROR_SEARCH_BYTES).any(|text| text == ERROR_MARK);
+            self.refusals += usize::from(is_refusal);
+        }
+        Ok(())
     }
 }
 

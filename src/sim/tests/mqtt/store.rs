@@ -1,26 +1,21 @@
 //! Runs the real [`Host`] of one broker on a map of rows, whose jobs are delayed and whose commits can fail.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 
-use glocal_core::access::bundle::{Section, Standing};
-use glocal_core::access::identity::{self, Credential};
 use glocal_core::limits::STREAM_READ_BYTES;
 use glocal_core::name::TenantId;
 use glocal_core::time::Time;
 use glocal_engine::driver::Command;
 use glocal_engine::session::advisory::Advisor;
-use glocal_engine::shared::Shared;
-use glocal_host::{Authority, Effect, Environment, Host, Job, JobResult, StoreStatus};
-use glocal_stream::Now;
-use glocal_stream::keeper::SiteBroker;
-use glocal_stream::store::{CommitError, Role, TenantChanges, Term};
+use glocal_host::{Host, Job, JobResult};
+use glocal_stream::store::{CommitError, TenantChanges, Term};
 
 use crate::broker::Broker;
+use crate::hosting::{self, Jobs};
 use crate::random::Random;
-use crate::rows::{RowMap, clock_at};
+use crate::rows::RowMap;
 use crate::world::World;
 
 /// Longest time for a job of the database, in microseconds.
@@ -38,24 +33,11 @@ pub(super) struct Disk {
 /// The stores of one incarnation of a broker.
 pub(super) struct Store {
     host: Host<Jobs>,
-    facts: Arc<Facts>,
     wakes_at: Option<Time>,
     /// Jobs of the database, each with the time at which it completes.
     running: VecDeque<(Time, Job)>,
     /// Results that wait for the commands of this sender.
     applying: Vec<(u32, JobResult)>,
-}
-
-/// A bundle without revocations, and the clock.
-struct Facts {
-    shared: Arc<Shared>,
-    micros: AtomicU64,
-}
-
-struct Jobs {
-    facts: Arc<Facts>,
-    random: Random,
-    started: Vec<Job>,
 }
 
 impl Disk {
@@ -106,13 +88,8 @@ impl Disk {
 
 impl Store {
     pub(super) fn start(broker: &Broker, now: Time, seed: u64) -> Self {
-        let shared = &broker.shared;
-        let facts = Arc::new(Facts { shared: Arc::clone(shared), micros: now.0.into() });
-        let jobs = Jobs { facts: Arc::clone(&facts), random: Random::new(seed), started: Vec::new() };
-        let host = Host::new(jobs, Arc::clone(&facts) as _, Arc::new(Advisor::new(Arc::clone(shared))), Role::Embedded);
-        let mut store = Self { host, facts, wakes_at: None, running: VecDeque::new(), applying: Vec::new() };
-        store.follow_bundle();
-        store
+        let host = hosting::start(&broker.shared, Arc::new(Advisor::new(Arc::clone(&broker.shared))), now, seed);
+        Self { host, wakes_at: Some(Time::IMMEDIATELY), running: VecDeque::new(), applying: Vec::new() }
     }
 
     pub(super) fn follow_bundle(&mut self) {
@@ -132,7 +109,7 @@ impl Store {
     /// Gives the host its input. As in a broker, it gets a turn only after input, or at the time that it has named.
     pub(super) fn step(&mut self, world: &mut World, node: usize, disk: &mut Disk) {
         let now = world.now;
-        self.facts.micros.store(now.0, Ordering::Relaxed);
+        self.host.environment().set_time(now);
         let broker = world.brokers[node].as_ref().unwrap();
         let applied = self.applying.extract_if(.., |(sender, _)| !broker.has_commands_of(*sender));
         let mut results: Vec<_> = applied.map(|(_, done)| done).collect();
@@ -142,7 +119,7 @@ impl Store {
         }
         let mut is_due = !results.is_empty() || self.wakes_at.is_some_and(|at| at <= now);
         results.into_iter().for_each(|done| self.host.on_done(done));
-        if let Poll::Ready(news) = self.facts.shared.reliable.home.poll_events(&Context::from_waker(Waker::noop())) {
+        if let Poll::Ready(news) = broker.shared.reliable.home.poll_events(&Context::from_waker(Waker::noop())) {
             self.host.on_news(news);
             is_due = true;
         }
@@ -150,7 +127,7 @@ impl Store {
             self.wakes_at = self.host.turn();
         }
 
-        for job in std::mem::take(&mut self.host.environment().started) {
+        for job in self.host.environment().take_started() {
             match job {
                 Job::Apply { commands, done, .. } => self.apply(world, node, commands, done),
                 Job::ClosePorts { closings, .. } => {
@@ -166,76 +143,5 @@ impl Store {
         let sender = world.next_sender();
         world.brokers[node].as_mut().unwrap().queue_commands(sender, commands);
         self.applying.push((sender, done));
-    }
-}
-
-impl Environment for Jobs {
-    fn time(&self) -> Time {
-        self.facts.time()
-    }
-
-    fn now(&self) -> Now {
-        clock_at(self.time())
-    }
-
-    fn secret(&mut self) -> u128 {
-        self.random.bits().into()
-    }
-
-    fn store_status(&self) -> StoreStatus {
-        StoreStatus::default()
-    }
-
-    fn may_answer(&self, _: Role) -> bool {
-        true
-    }
-
-    fn ignores_replicas(&self) -> bool {
-        false
-    }
-
-    fn has_lost_streams(&self, _: &TenantId) -> bool {
-        false
-    }
-
-    fn site_brokers(&self, _: &Section) -> BTreeMap<String, SiteBroker> {
-        BTreeMap::new()
-    }
-
-    fn certified_from(&self) -> Option<i64> {
-        None
-    }
-
-    fn start(&mut self, job: Job) {
-        self.started.push(job);
-    }
-
-    fn apply(&mut self, _: Effect) {}
-}
-
-impl Authority for Facts {
-    fn shared(&self) -> &Arc<Shared> {
-        &self.shared
-    }
-
-    fn time(&self) -> Time {
-        Time(self.micros.load(Ordering::Relaxed))
-    }
-
-    fn standing(&self, _: &Credential) -> Standing {
-        Standing::Valid
-    }
-
-    fn role_of(&self, _: &TenantId) -> identity::Role {
-        identity::Role::Tenant
-    }
-
-    fn awaits_import(&self, _: &TenantId) -> bool {
-        false
-    }
-
-    fn log_denial(&self, line: &str) {
-        // The home refuses a new store until it has the same bundle.
-        assert!(line.contains("only a store of the tenant"), "a store has refused an honest sender: {line}");
     }
 }
