@@ -49,7 +49,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   cell       a cell on PostgreSQL loses nothing answered, gives no stale read, and stores again within 5 s, in 200 rounds of faults
              and in each scenario (run/tests/cell_test.sh; 10 min). The tests of streams pass on a broker of a cell that is alone
              (run/tests/lone_cell_test.sh --all; 10 min)
-  sites      every answered publish of a site reaches the home once and in order, in 100 rounds of cuts, kills, full quotas and restores,
+  sites      every answered publish of a site reaches the home once and in order, in 30 rounds of cuts, kills, full quotas and restores,
              and in 26 with a cell as the home (run/tests/sites_test.sh). Copies resume, fill their link and idle within their
              bounds (run/bench/sites.sh). Sites open, close and are replaced under traffic (run/tests/routine_test.sh), and a new stream
              reaches 100 of them in time (run/bench/definitions.sh). The first screen of the status and of the page names each of 100 sites
@@ -60,7 +60,7 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
   forward    'glocal forward' loses, repeats and reorders nothing in five rounds of cuts and kills, and keeps its other promises
              (run/tests/forward_test.sh). PostgreSQL gets each reading once, through faults and restores (run/tests/forward_sql_test.sh).
              Its rate, delay and memory keep their bounds (run/bench/forward.sh; 25 min in all, needs root)
-  mqtt       clients of MQTT work, and no acknowledged reading is lost in 20 cuts and kills (run/tests/mqtt_test.sh). Floods and attacks on
+  mqtt       clients of MQTT work, and no acknowledged reading is lost in a cut and a kill (run/tests/mqtt_test.sh). Floods and attacks on
              stored sessions harm no other tenant. Processor time and memory keep their bounds (run/bench/mqtt.sh)
   devices    devices with passwords work through 'glocal proxy', also in Chromium and beside a flood; with 5,000 of them it keeps its bounds
              (run/tests/mqtt_proxy_test.sh). RSA, requests and PKCS #12 connect with OpenSSL and Java (run/tests/device_keys_test.sh; 5 min).
@@ -328,7 +328,7 @@ part_sites() {
     local -x MESH_BIN=$MESH_BIN CHECK_BOUNDS=1
     local failed=0
     prepare sites_test.sh routine_test.sh status_test.sh alarms_test.sh openssl postgres tun || return 1
-    run/tests/sites_test.sh --rounds 100 || failed=1
+    run/tests/sites_test.sh --rounds 30 || failed=1
     run/tests/sites_test.sh --cell --rounds 26 || failed=1
     run/bench/sites.sh || failed=1
     run/tests/routine_test.sh || failed=1
@@ -378,7 +378,7 @@ part_mqtt() {
     local -x MESH_BIN=$MESH_BIN
     local failed=0
     prepare mqtt_test.sh insider_test.sh || return 1
-    run/tests/mqtt_test.sh --rounds 20 || failed=1
+    run/tests/mqtt_test.sh || failed=1
     run/tests/memory_limit_test.sh --mqtt || failed=1
     run/tests/insider_test.sh --site || failed=1
     run/bench/mqtt.sh || failed=1

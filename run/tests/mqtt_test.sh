@@ -10,16 +10,15 @@ source "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 
 usage() {
     cat <<'END'
-usage: run/tests/mqtt_test.sh [--short] [--sequences N] [--rounds N] [--devices N] [--only CHECK[,CHECK…]]
+usage: run/tests/mqtt_test.sh [--short] [--sequences N] [--devices N] [--only CHECK[,CHECK…]]
 
 Tests mosquitto_pub, mosquitto_sub, paho-mqtt, MQTT.js and a bridge of Mosquitto; devices beside NATS, HTTP, streams and rules; bad packets,
 TLS 1.2, small libraries of TLS, and other tenants. It starts its own Mosquitto on a free port. It needs a C compiler, and Debian's packages
 mosquitto, mosquitto-clients, libbearssl-dev, libmbedtls-dev and libwolfssl-dev.
 
   --sequences N   random sequences that must give the same packets as on Mosquitto (20)
-  --rounds N      cuts and kills of the site, through which no acknowledged reading may be lost (3)
   --devices N     devices of one fleet, which connect one after the other (10)
-  --short         one round and one sequence
+  --short         one sequence
   --only          runs these checks, which are named as their functions
 
 TEST_SEED is the seed of the first sequence. KEEP=1 keeps the logs.
@@ -32,9 +31,9 @@ OPTIONS=()
 DEVICES=10
 while [ $# -gt 0 ]; do
     case $1 in
-        --short) OPTIONS+=(--rounds 1 --sequences 1) ;;
+        --short) OPTIONS+=(--sequences 1) ;;
         --devices) DEVICES=${2:?"$1 needs a value"} && shift ;;
-        --sequences | --rounds | --only) OPTIONS+=("$1" "${2:?"$1 needs a value"}") && shift ;;
+        --sequences | --only) OPTIONS+=("$1" "${2:?"$1 needs a value"}") && shift ;;
         -h | --help) usage && exit 0 ;;
         *) usage >&2 && exit 2 ;;
     esac

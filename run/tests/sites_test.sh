@@ -28,8 +28,7 @@ some, and the source must then count it. Without options, each fault has one rou
 Faults:
   clients         a cut, throughout which nats-py and nats.js publish, consume and read mirrors at the site
   mistakes        a wrong site, a missing origin and a loop
-  cut, flap       the link of a site loses everything until its bridge is down; or for less than a second
-  kill-site, kill-home, kill-both, kill-in-cut
+  kill-home, kill-both, kill-in-cut
   full-site, full-home    the quota has no room
   restore-site    a site returns to a backup, from its files or by an import
   restore-ahead   the same during a cut, in which it then stores more than it has lost

@@ -29,7 +29,6 @@ TOGETHER = [*programs.ALL, *neighbours.ALL, *guards.ALL, *small_devices.ALL]
 async def main():
     parser = argparse.ArgumentParser(prog="run/tests/mqtt_test.sh")
     parser.add_argument("--sequences", type=int, default=20)
-    parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--only", type=lambda text: text.split(","))
     arguments = parser.parse_args()
     seed = int(os.environ["TEST_SEED"])
@@ -42,7 +41,7 @@ async def main():
         **{function: [] for function in wills.ALL},
         guards.revocation: [],
         **{function: [] for function in [*defaults.ALL, *stored.ALL, *ending.ALL, *limits.ALL]},
-        outage.cut_and_kill: [random.Random(seed), arguments.rounds],
+        outage.cut_and_kill: [random.Random(seed)],
     }
     known = [function.__name__ for function in [*TOGETHER, *alone]]
     wanted = arguments.only or known

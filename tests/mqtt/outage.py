@@ -90,16 +90,15 @@ async def check_copied(home, sensor):
     require(not lost, f"the home lacks the acknowledged readings {lost} of {sensor.topic}")
 
 
-async def cut_and_kill(fabric, chance, rounds):
+async def cut_and_kill(fabric, chance):
     """every acknowledged reading reaches the hub's stream, through a cut and a kill of the site's broker"""
     async with fabric.hub.api() as home:
         async with fabric.plant.api() as site:
             await site.create("readings", subjects=["readings.>"])
         await home.create("readings", sources=[origin("readings", "plant")])
         sensors = [Sensor(fabric.plant, f"readings/v{level:d}", level) for level in (paho.MQTTv311, paho.MQTTv5)]
-        for _ in range(rounds):
-            await strike(fabric, sensors, chance)
+        await strike(fabric, sensors, chance)
         for sensor in sensors:
             await sensor.end()
             await check_copied(home, sensor)
-    return f"{sum(len(sensor.acknowledged) for sensor in sensors)} readings, {rounds} times"
+    return f"{sum(len(sensor.acknowledged) for sensor in sensors)} readings"

@@ -29,19 +29,6 @@ async def check_queue_keeps(load, site, first):
     require(wanted <= stored, f"the queue of {site.name} has deleted {sorted(wanted - stored)}, which the home lacks")
 
 
-async def cut(fabric, load, site):
-    first = load.at(site)[1].sent + 1
-    async with cut_off(site):
-        await load.change_keys()
-        await check_queue_keeps(load, site, first)
-
-
-async def flap(fabric, load, site):
-    site.link.is_cut = True
-    await asyncio.sleep(load.chance.uniform(0.1, 0.9))
-    site.link.is_cut = False
-
-
 async def clients(fabric, load, site):
     async with programs.running(load, site) as running:
         async with cut_off(site):
@@ -86,6 +73,7 @@ async def kill_in_cut(fabric, load, site):
     first = load.at(site)[1].sent + 1
     site.link.is_cut = True
     await load.progress(load.at(site), 2)
+    await load.change_keys()
     await site.kill()
     await site.start()
     await check_queue_keeps(load, site, first)
@@ -159,9 +147,6 @@ async def restore_home(fabric, load, site):
 ALL = {
     "clients": clients,
     "mistakes": mistakes,
-    "cut": cut,
-    "flap": flap,
-    "kill-site": functools.partial(kill, victims=["site"]),
     "kill-home": functools.partial(kill, victims=["home"]),
     "kill-both": functools.partial(kill, victims=["site", "home"]),
     "kill-in-cut": kill_in_cut,

@@ -45,7 +45,8 @@ enum Start {
 /// A fault with its broker, edge or device.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    Outage(usize),
+    /// The edge is silent towards these of its ends.
+    Outage(usize, [bool; 2]),
     Freeze(usize),
     Crash(usize),
     FailingCommits(usize),
@@ -162,7 +163,10 @@ impl Fabric {
         let random = &mut self.world.random;
         let node = random.below(self.disks.len());
         match random.below(8) {
-            0..2 => Fault::Outage(random.below(self.world.plan.edges.len())),
+            0..2 => {
+                let ends = *random.pick(&[[true, true], [true, true], [true, false], [false, true]]).unwrap();
+                Fault::Outage(random.below(self.world.plan.edges.len()), ends)
+            }
             2 => Fault::Freeze(node),
             3..5 => Fault::Crash(node),
             5..7 => Fault::FailingCommits(node),
@@ -179,7 +183,7 @@ impl Fabric {
             let fault = self.draw_fault();
             self.world.log_event(|| format!("{fault:?} for {millis} ms"));
             match fault {
-                Fault::Outage(edge) => self.world.silence_edge(edge, [true; 2]),
+                Fault::Outage(edge, ends) => self.world.silence_edge(edge, ends),
                 Fault::Freeze(node) => self.world.freeze(node, ends_at),
                 Fault::Crash(node) => self.kill(node),
                 Fault::FailingCommits(node) => self.disks[node].failure_percent = self.world.random.between(5, 100),

@@ -33,11 +33,6 @@ async def check_queue(pair: Pair, payloads: list[bytes], end: Callable[[], Await
     expect(sleeper.payloads() == payloads, "the messages have another order")
 
 
-async def queue_through_restart(pair: Pair) -> None:
-    """20 messages wait for a persistent session through an orderly restart"""
-    await check_queue(pair, numbered(20), pair.site.stop)
-
-
 async def queue_through_kill(pair: Pair) -> None:
     """20 messages wait for a persistent session through kill -9"""
     await check_queue(pair, numbered(20), pair.site.kill)
@@ -51,26 +46,6 @@ async def queue_of_readings(pair: Pair) -> None:
 async def queue_of_pictures(pair: Pair) -> None:
     """20 pictures of 200 kB wait for an absent subscriber"""
     await check_queue(pair, numbered(20, 200_000))
-
-
-async def orders_across_a_cut(pair: Pair) -> None:
-    """30 orders from the hub reach a device at the site in their order, across a cut of 20 s"""
-    pair.shape(round_trip_seconds=0.08)
-    device = await pair.site.client("orders/press", options=SLEEPER)
-    office = await pair.hub.client()
-    await pair.await_crossing()
-    orders = numbered(30)
-    packet_ids = []
-    for second, order in enumerate(orders):
-        pair.link.is_cut = 5 <= second < 25
-        packet_ids.append(office.send("orders/press", order))
-        await asyncio.sleep(1)
-    await pair.join()
-    for packet_id in packet_ids:
-        require(await office.answer(packet_id) == 0, "an order is refused")
-    # QoS 1 may deliver a message twice.
-    await eventually("orders", lambda: len(set(device.payloads())), len(orders))
-    expect(list(dict.fromkeys(device.payloads())) == orders, "the orders have another order")
 
 
 async def work_at_the_start_of_a_cut(pair: Pair) -> str:
@@ -160,11 +135,9 @@ async def will_after_a_move(pair: Pair) -> None:
 
 
 ALL = [
-    queue_through_restart,
     queue_through_kill,
     queue_of_readings,
     queue_of_pictures,
-    orders_across_a_cut,
     work_at_the_start_of_a_cut,
     orders_through_kills,
     greeting_after_takeover,

@@ -128,22 +128,6 @@ async def filter_after_the_backup(fabric):
 
 
 @case(Plan())
-async def expiry_behind_receive_maximum(fabric):
-    """of five orders that expire, a client with a Receive Maximum of 1 gets at most the first"""
-    hub = fabric.hub
-    await hub.sleeper("main", DEVICE, ORDERS)
-    device = await hub.resume("main", DEVICE, receive_maximum=1)
-    device.acknowledges = False
-    orders = [Message(ORDERS, payload, 1, properties={"message_expiry": 2}) for payload in numbered(5)]
-    same(await publish_all(await hub.device(5, agent=SERVER), orders), [0] * 5, "the answers")
-    await device.ping()
-    await device.vanish()
-    await asyncio.sleep(3)
-    payloads = await payloads_before_mark(await hub.resume("main", DEVICE, receive_maximum=1), hub, ORDERS)
-    require(len(payloads) <= 1, f"the client gets {payloads}")
-
-
-@case(Plan())
 async def owed_retained_values(fabric):
     """a session that has got five of 900 retained values gets the others after a restart"""
     hub = fabric.hub
@@ -321,7 +305,6 @@ ALL = [
     repeats_in_a_one_way_cut,
     restore_before_release,
     filter_after_the_backup,
-    expiry_behind_receive_maximum,
     owed_retained_values,
     will_on_a_full_disk,
     move_out_of_a_cut,

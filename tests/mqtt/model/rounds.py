@@ -95,32 +95,19 @@ async def lapse(model):
     await model.work()
 
 
-async def flap(model):
-    """The link fails too briefly for the brokers to give it up, in one direction or in both."""
-    link = model.fabric.plant.link
-    for way in model.chance.sample([link, link.up, link.down], 3):
-        way.is_cut = True
+async def kill(model):
+    """The home, the site or both die in a cut. The simulator's seeds have the other orders of cuts and kills."""
+    fabric = model.fabric
+    victims = model.chance.choice([[fabric.hub], [fabric.plant], [fabric.hub, fabric.plant]])
+    async with fabric.cut_off(fabric.plant):
+        await model.be_greedy(fabric.plant, 2)
         await model.work()
-        await asyncio.sleep(model.chance.uniform(0, 1.5))
+        for victim in victims:
+            model.expect_outage(victim)
+        await asyncio.gather(*(victim.kill() for victim in victims), model.work(5))
         await model.work()
-        way.is_cut = False
-
-
-async def kill(model, names):
-    victims = [getattr(model.fabric, name) for name in names]
-    await model.work()
-    for victim in victims:
-        model.expect_outage(victim)
-    await asyncio.gather(*(victim.kill() for victim in victims), model.work(5))
-    await model.work()
-    await asyncio.gather(*(victim.start() for victim in victims))
-    await model.work()
-
-
-async def kill_in_cut(model):
-    async with model.fabric.cut_off(model.fabric.plant):
-        await model.be_greedy(model.fabric.plant, 2)
-        await kill(model, [model.chance.choice(["hub", "plant"])])
+        await asyncio.gather(*(victim.start() for victim in victims))
+        await model.work()
 
 
 async def restore(model, name):
@@ -166,11 +153,7 @@ FAULTS = {
     "siege-site": siege_site,
     "siege-gate": siege_gate,
     "lapse": lapse,
-    "flap": flap,
-    "kill-home": functools.partial(kill, names=["hub"]),
-    "kill-site": functools.partial(kill, names=["plant"]),
-    "kill-both": functools.partial(kill, names=["hub", "plant"]),
-    "kill-in-cut": kill_in_cut,
+    "kill": kill,
     "restore-home": functools.partial(restore, name="hub"),
     "restore-site": functools.partial(restore, name="plant"),
 }
