@@ -9,6 +9,7 @@ fn with_stores(edges: &[graph::Ends], devices: impl IntoIterator<Item = Device>)
     let mut plan = Plan::fixed(edges, &[1]);
     plan.session_stores = (1..plan.nodes.len()).collect();
     let mut fabric = Fabric::start(World::of(plan, Random::new(1)).unwrap()).unwrap();
+    fabric.disks[0].extra_turns = edges.len();
     devices.into_iter().for_each(|device| fabric.add(device));
     fabric.rest(|_| true).unwrap();
     fabric

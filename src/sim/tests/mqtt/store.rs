@@ -28,6 +28,8 @@ pub(super) struct Disk {
     term: Term,
     /// Percentage of the commits that fail.
     pub(super) failure_percent: usize,
+    /// Further turns that a busy host gets in one step. Each step of a large mesh is expensive.
+    pub(super) extra_turns: usize,
 }
 
 /// The stores of one incarnation of a broker.
@@ -125,6 +127,11 @@ impl Store {
         }
         if is_due {
             self.wakes_at = self.host.turn();
+        }
+        for _ in 0..disk.extra_turns {
+            if self.wakes_at.is_some_and(|at| at <= now) {
+                self.wakes_at = self.host.turn();
+            }
         }
 
         for job in self.host.environment().take_started() {
