@@ -28,6 +28,7 @@ One tenant floods a link, and another sends 100 messages/s. Needs root.
                                 10 Mbit/s with this round trip, and this loss in each direction. Other numbers work, too
                     changing    40 ms; 10 and 2 Mbit/s in turns of 10 s
                     stalling    40 ms; carries nothing for 2 s of every 10 s
+                    reordering  40 ms; a third of the packets in each direction are 20 ms late
                     fast        100 Mbit/s and 10 ms
                     satellite   200 Mbit/s and 600 ms
                     shared      40 ms, with a TCP flow beside the flood; the buffer holds 333 ms, as on all links above
@@ -63,7 +64,7 @@ while [ $# -gt 0 ]; do
     shift
 done
 if [ ${#LINKS[@]} -eq 0 ]; then
-    LINKS=(40ms 40ms-1% 40ms-5% 100ms-0.1% 600ms 600ms-1% changing stalling)
+    LINKS=(40ms 40ms-1% 40ms-5% 100ms-0.1% 600ms 600ms-1% changing stalling reordering)
     [ "$MODE" = stay ] || LINKS+=(fast satellite shared shared-40)
 fi
 if [ ${#BROKERS[@]} -eq 0 ]; then
@@ -77,6 +78,7 @@ describe() {
     case $1 in
         changing) MBIT=6 OPTIONS=(--other-rate 2) ;;
         stalling) MBIT=8 OPTIONS=(--stall 2) ;;
+        reordering) OPTIONS=(--late 33) ;;
         fast) MBIT=100 RTT_MS=10 OPTIONS=(--rate 100) ;;
         satellite) MBIT=200 RTT_MS=600 OPTIONS=(--rate 200) ;;
         shared) ;;

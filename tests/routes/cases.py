@@ -69,6 +69,18 @@ async def flood(diamond):
     await watch_routes(diamond)
 
 
+async def reordering(diamond):
+    """A path that reorders a third of its packets, and loses none, is kept"""
+    link = diamond.links["ab"]
+    link.round_trip_seconds, link.late_share, link.late_seconds = 0.04, 1 / 3, 0.02
+    await diamond.start()
+    await Traffic("live", 200, 1_000).start(diamond)
+    await watch_routes(diamond)
+    loss = await diamond.brokers["a"].count("edge_loss_permille", 'edge="ab"')
+    require(loss < 50, f"the edge reports a loss of {loss} in 1000")
+    return f"{loss} in 1000 count as lost"
+
+
 async def flapping(diamond):
     """Routes stay away from a link that fails every 5 s"""
     await diamond.start()
@@ -192,5 +204,5 @@ async def mistyped_tenant(diamond):
 
 CASES = {
     case.__name__: case
-    for case in (flood, slight_loss, flapping, drain, heavy_loss, slow_and_metered, new_address, mistyped_tenant, blocked_drain)
+    for case in (reordering, flood, slight_loss, flapping, drain, heavy_loss, slow_and_metered, new_address, mistyped_tenant, blocked_drain)
 }

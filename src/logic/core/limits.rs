@@ -294,6 +294,11 @@ pub const GROUP_CONGESTED_MS: u64 = 250;
 pub const PEM_CERTIFICATES_MAX: usize = 64;
 /// Largest PEM file, in bytes.
 pub const PEM_BYTES_MAX: usize = 1024 * 1024;
+/// Time after which a bridge declares an overtaken packet lost, in eighths of the round trip. With the 9 that RFC 9002
+/// recommends, a link that reorders packets looks lossy. Each further eighth delays the repair of a real loss.
+pub const LOSS_ROUND_TRIP_EIGHTHS: u8 = 14;
+/// Number of later packets after which a packet is lost in any case. The peer's QUIC discards it as a possible replay.
+pub const LOSS_OVERTAKING_PACKETS: u32 = 128;
 /// First send window of one bridge, in packets (RFC 9002, section 7.2).
 pub const SEND_WINDOW_PACKETS_FIRST: u64 = 10;
 /// Size to which the send window of a bridge may grow before it has measured a rate, in bytes.

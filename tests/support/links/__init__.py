@@ -46,6 +46,9 @@ class Link:
         self.queue_seconds = 1.0
         # Share of the packets that each direction loses at random.
         self.loss = 0.0
+        # Share of the packets that later ones overtake, and the time by which they are late.
+        self.late_share = 0.0
+        self.late_seconds = 0.0
         self.down = Way(self, seed=1)
         self.up = Way(self, seed=2)
         self.flows: list[Flow] = []
@@ -89,7 +92,7 @@ class Link:
 
 
 class Way:
-    """One direction of a link. It keeps the order."""
+    """One direction of a link. It keeps the order, except for late packets."""
 
     def __init__(self, link: Link, seed: int) -> None:
         self.link = link
@@ -102,7 +105,8 @@ class Way:
         self.queued_bytes = 0
         # Each entry begins with its time of arrival.
         self.under_way: deque[tuple[float, bytes, Receiver]] = deque()
-        self.has_timer = False
+        self.late: deque[tuple[float, bytes, Receiver]] = deque()
+        self.timer: asyncio.TimerHandle | None = None
 
     def send_packet(self, packet: bytes, receiver: Receiver) -> None:
         """Sends a packet, unless a cut, a full queue or chance loses it."""
@@ -113,7 +117,11 @@ class Way:
         self.queued.append((self.free_at, len(packet)))
         self.queued_bytes += len(packet)
         # A packet that a radio loses has used the link.
-        if self.chance.random() >= self.link.loss:
+        if self.chance.random() < self.link.loss:
+            return
+        if self.link.late_share and self.chance.random() < self.link.late_share:
+            self.late.append((arrival + self.link.late_seconds, packet, receiver))
+        else:
             self.under_way.append((arrival, packet, receiver))
 
     def send_reliably(self, data: bytes, receiver: Receiver) -> None:
@@ -126,25 +134,22 @@ class Way:
 
     def deliver(self) -> float:
         """Calls the receivers of all that has arrived. Returns the seconds until the next arrival, or one period."""
-        while self.under_way:
-            wait_seconds = self.under_way[0][0] - time.monotonic()
-            if wait_seconds > 0:
-                return wait_seconds
-            _, data, receiver = self.under_way.popleft()
-            receiver(data)
-        return PERIOD_SECONDS
+        return min(deliver_due(self.under_way), deliver_due(self.late))
 
     def keep_delivering(self) -> None:
         """Delivers what has arrived, and lets the loop of asyncio deliver the rest on time."""
-        if self.has_timer:
+        # A new packet can be due before a late one.
+        if self.timer and not self.late:
             return
+        if self.timer:
+            self.timer.cancel()
+        self.timer = None
         wait_seconds = self.deliver()
-        if self.under_way:
-            self.has_timer = True
-            asyncio.get_running_loop().call_later(wait_seconds, self.on_timer)
+        if self.under_way or self.late:
+            self.timer = asyncio.get_running_loop().call_later(wait_seconds, self.on_timer)
 
     def on_timer(self) -> None:
-        self.has_timer = False
+        self.timer = None
         self.keep_delivering()
 
     def is_full(self, now: float) -> bool:
@@ -157,3 +162,14 @@ class Way:
         """Takes the link for so many bytes, and returns their time of arrival."""
         self.free_at = self.link.end_of_sending(size, max(now, self.free_at))
         return self.free_at + self.link.round_trip_seconds / 2
+
+
+def deliver_due(packets: deque[tuple[float, bytes, Receiver]]) -> float:
+    """Does the work of `Way.deliver` for packets in the order of their arrival."""
+    while packets:
+        wait_seconds = packets[0][0] - time.monotonic()
+        if wait_seconds > 0:
+            return wait_seconds
+        _, data, receiver = packets.popleft()
+        receiver(data)
+    return PERIOD_SECONDS

@@ -31,6 +31,8 @@ def read_options() -> argparse.Namespace:
     tun.add_argument("--other-rate", type=float, default=0, help="Mbit/s in every second period of 10 s")
     tun.add_argument("--rtt", type=float, default=40, help="round trip in milliseconds")
     tun.add_argument("--loss", type=float, default=0, help="percent of the packets of each direction")
+    tun.add_argument("--late", type=float, default=0, help="percent of the packets that later ones overtake")
+    tun.add_argument("--late-by", type=float, default=20, help="milliseconds by which these are late")
     tun.add_argument("--buffer", type=float, default=333, help="milliseconds of the rate")
     tun.add_argument("--stall", type=float, default=0, help="seconds of each period of 10 s")
     tun.add_argument("--nat", type=float, help="seconds after which a NAT in front of 'right' forgets an idle port")
@@ -49,6 +51,7 @@ def run_devices(options: argparse.Namespace) -> None:
     link = Link(bits_per_second=options.rate * 1e6, round_trip_seconds=options.rtt / 1000)
     link.other_bits_per_second = options.other_rate * 1e6
     link.loss = options.loss / 100
+    link.late_share, link.late_seconds = options.late / 100, options.late_by / 1000
     link.queue_seconds = options.buffer / 1000
     link.stall_seconds = options.stall
 

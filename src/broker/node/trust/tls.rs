@@ -17,7 +17,8 @@ use std::time::Duration;
 use aws_lc_rs::hmac;
 use glocal_core::deny::Deny;
 use glocal_core::limits::{
-    BRIDGE_DATAGRAM_BYTES_MAX, BRIDGE_STREAMS, HANDSHAKES_MAX, KEEP_ALIVE_MS, SEND_WINDOW_BYTES_BASE, SESSION_PING_MS,
+    BRIDGE_DATAGRAM_BYTES_MAX, BRIDGE_STREAMS, HANDSHAKES_MAX, KEEP_ALIVE_MS, LOSS_OVERTAKING_PACKETS,
+    LOSS_ROUND_TRIP_EIGHTHS, SEND_WINDOW_BYTES_BASE, SESSION_PING_MS,
 };
 use glocal_core::name::{NodeId, TenantId};
 use glocal_net::congestion::{Controllers, PathControllers};
@@ -385,6 +386,8 @@ fn bridge_transport() -> Result<TransportConfig, TlsError> {
     transport
         .initial_rtt(Duration::from_millis(BRIDGE_RTT_MS_INITIAL))
         .keep_alive_interval(Some(Duration::from_millis(KEEP_ALIVE_MS)))
+        .time_threshold(f32::from(LOSS_ROUND_TRIP_EIGHTHS) / 8.0)
+        .packet_threshold(LOSS_OVERTAKING_PACKETS)
         .mtu_discovery_config(Some(discovery))
         .max_concurrent_bidi_streams(VarInt::from_u32(1))
         .max_concurrent_uni_streams(VarInt::from_u32(u32::try_from(BRIDGE_STREAMS).unwrap_or(u32::MAX)))

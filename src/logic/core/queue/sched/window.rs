@@ -9,7 +9,8 @@
 //! - **Start.** The window doubles in each round trip, until the rate stops growing or a queue forms.
 //! - **No queue.** If the fastest packet of a round did not wait, the path may carry more. The window then gets
 //!   [`Headroom`].
-//! - **Congestion** is a long queue, heavy loss, or a router's mark. The rate falls to that of the round.
+//! - **Congestion** is a long queue, a router's mark, or much more loss than [the link's own](LinkLoss). The rate
+//!   falls to that of the round.
 //! - **A queue that stays** belongs to other flows, or the path's delay has grown or varies much. It then counts as a
 //!   part of the path, and the window returns. So the bridge yields to TCP, but does not starve.
 //! - **Losses below a tunnel** show only as [`Stalls`]. TCP then controls congestion alone, and the window only bounds
@@ -30,9 +31,11 @@ use crate::limits::{
 };
 use crate::time::Time;
 
+mod baseline;
 mod cap;
 mod headroom;
 mod least_rtt;
+mod link_loss;
 mod peaks;
 mod round;
 mod stalls;
@@ -40,6 +43,7 @@ mod stalls;
 use cap::Cap;
 use headroom::Headroom;
 use least_rtt::MinRtt;
+use link_loss::LinkLoss;
 use peaks::{BurstAllowance, WindowedMax};
 use round::RoundSample;
 use stalls::Stalls;
@@ -87,6 +91,7 @@ pub struct SendWindow {
     round: Option<RoundSample>,
     headroom: Headroom,
     stalls: Stalls,
+    link_loss: LinkLoss,
     cap: Cap,
     /// Time that acknowledgements may lose on a much slower return path, in microseconds.
     return_micros: u64,
@@ -188,7 +193,7 @@ impl SendWindow {
 
     /// Notes lost packets.
     pub fn on_lost(&mut self, bytes: u64) {
-        self.cap.on_lost(bytes, self.packet_bytes, self.uncapped_bytes());
+        self.cap.on_lost(bytes, self.packet_bytes, self.uncapped_bytes(), self.link_loss.permille());
         if let Some(round) = &mut self.round {
             round.add_lost(bytes);
         }
@@ -261,7 +266,8 @@ impl SendWindow {
         }
 
         // Congestion: heavy loss, a router's mark, or a long queue.
-        if round.is_overrun(self.packet_bytes) {
+        let is_calm = self.headroom.micros() <= path_micros / 16 && !self.cap.has_queue();
+        if self.link_loss.add(round, self.packet_bytes, is_calm) {
             self.headroom.on_overrun(path_micros);
             self.backoff = None;
             return self.slow_down(rate, now);

@@ -8,6 +8,7 @@ use crate::time::Time;
 
 mod bad_links;
 mod link;
+mod real_lines;
 
 const PACKET: u64 = 1_200;
 const STEP_MICROS: u64 = 50;

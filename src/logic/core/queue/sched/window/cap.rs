@@ -5,20 +5,20 @@
 //! multiplicative decrease, as TCP Reno does, but continues below one packet. The writer then pauses between its
 //! packets.
 //!
-//! Random loss on a radio link must not lower the window, so losses count only while the path has a queue.
+//! Random loss on a radio link must not lower the window, so losses count only while the round trip is well above
+//! its [`Baseline`].
 
+use super::baseline::Baseline;
 use crate::time::Time;
 
 /// Divisor of a packet that gives the least cap, and the increase for each packet that has met a queue.
 const PACKET_DIVISOR: u64 = 32;
-/// Number of losses among the latest 32 packets that sets the cap.
-const LOSSES_MIN: u32 = 5;
+/// Number of losses among the latest 32 packets that shows an overflow. Twice the link's own losses are added to it.
+const LOSSES_MIN: u64 = 8;
 /// Largest window that gets a cap, in packets. A larger one can still shrink by the ordinary rules.
 const WINDOW_PACKETS_MAX: u64 = 32;
 /// Half of the time over which the least round trip shows a queue, in microseconds.
 const PERIOD_MICROS: u64 = 1_000_000;
-/// Shortest delay that is a queue, in microseconds. A quarter of the round trip is added to it.
-const QUEUE_MICROS_MIN: u64 = 5_000;
 /// Longest pause between two packets, in microseconds. Even a small share then keeps a bridge useful.
 const PAUSE_MICROS_MAX: u64 = 3_200_000;
 
@@ -32,8 +32,8 @@ pub(super) struct Cap {
     /// Acknowledged and lost bytes that do not make a whole packet yet.
     acknowledged_bytes: u64,
     lost_bytes: u64,
-    /// Least round trip of the connection. The window's own estimate is no use, because it adopts a standing queue.
-    min_rtt_micros: Option<u64>,
+    /// The window's own least round trip is no use here, because it adopts every standing queue.
+    baseline: Option<Baseline>,
     /// Least round trips of the previous period and of the current one.
     recent_micros: [u64; 2],
     period_ends: Time,
@@ -63,13 +63,14 @@ impl Cap {
     pub(super) fn on_round_trip(&mut self, micros: u64, now: Time) {
         let [_, current] = self.recent_micros;
         if now >= self.period_ends {
-            let is_recent = self.min_rtt_micros.is_some() && now < self.period_ends.plus_micros(PERIOD_MICROS);
+            let is_recent = self.baseline.is_some() && now < self.period_ends.plus_micros(PERIOD_MICROS);
             self.recent_micros = [if is_recent { current } else { micros }, micros];
             self.period_ends = now.plus_micros(PERIOD_MICROS);
         }
         let [_, current] = &mut self.recent_micros;
         *current = micros.min(*current);
-        self.min_rtt_micros = Some(self.min_rtt_micros.map_or(micros, |least| least.min(micros)));
+        let recent_micros = self.recent_min_micros();
+        self.baseline.get_or_insert(Baseline::new(micros, now)).add(recent_micros, now);
         self.rtt_micros = micros;
         self.now = now;
     }
@@ -85,26 +86,34 @@ impl Cap {
         }
     }
 
-    /// Sets or halves the cap for lost bytes, if the path has a queue.
-    pub(super) fn on_lost(&mut self, bytes: u64, packet_bytes: u64, window_bytes: u64) {
+    /// Sets or halves the cap for lost bytes, if the path has a queue. `link_permille` is the link's own loss.
+    pub(super) fn on_lost(&mut self, bytes: u64, packet_bytes: u64, window_bytes: u64, link_permille: u64) {
         let packets = take_packets(&mut self.lost_bytes, bytes, packet_bytes);
         // Each lost packet shifts a set bit into the history.
         self.losses = self.losses.unbounded_shl(packets) | !u32::MAX.unbounded_shl(packets);
+        let losses_min = LOSSES_MIN + 2 * u64::from(u32::BITS) * link_permille / 1_000;
+        let is_overflowing = u64::from(self.losses.count_ones()) >= losses_min;
+        if is_overflowing && let Some(baseline) = &mut self.baseline {
+            baseline.on_overflow(self.now);
+        }
+
         if packets == 0 || !self.has_queue() || self.now < self.halves_at {
             return;
         }
-        let is_overflowing =
-            self.losses.count_ones() >= LOSSES_MIN && window_bytes <= WINDOW_PACKETS_MAX * packet_bytes;
-        if self.bytes.is_some() || is_overflowing {
+        if self.bytes.is_some() || (is_overflowing && window_bytes <= WINDOW_PACKETS_MAX * packet_bytes) {
             let before = self.bytes.unwrap_or(window_bytes);
             self.bytes = Some((before / 2).max(packet_bytes / PACKET_DIVISOR));
             self.halves_at = self.now.plus_micros(self.rtt_micros);
         }
     }
 
-    fn has_queue(&self) -> bool {
+    pub(super) fn has_queue(&self) -> bool {
+        self.baseline.is_some_and(|baseline| baseline.is_queue(self.recent_min_micros()))
+    }
+
+    fn recent_min_micros(&self) -> u64 {
         let [previous, current] = self.recent_micros;
-        self.min_rtt_micros.is_some_and(|least| previous.min(current) > least + least / 4 + QUEUE_MICROS_MIN)
+        previous.min(current)
     }
 }
 

@@ -7,20 +7,15 @@ use crate::time::Time;
 /// Minimum length of a round, in microseconds. Shorter rounds would only measure how a busy peer batches
 /// acknowledgements.
 const ROUND_MICROS_MIN: u64 = 20_000;
-/// A round is congested if it loses more than one byte in this number. Radio links lose fewer bytes even without
-/// congestion.
-const LOSS_DIVISOR: u64 = 8;
-/// Minimum number of lost packets that makes a round congested. In a small window, fewer losses can be random.
-const LOST_PACKETS_MIN: u64 = 4;
 
 /// Acknowledgements and losses since a point in time.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RoundSample {
     since: Time,
     bytes: u64,
-    lost_bytes: u64,
+    pub(super) lost_bytes: u64,
     /// True if a router has marked a packet as congested (RFC 3168).
-    is_marked: bool,
+    pub(super) is_marked: bool,
     /// True if the sender was application-limited at some time, and did not fill its window.
     pub(super) is_limited: bool,
     pub(super) min_rtt_micros: u64,
@@ -99,10 +94,8 @@ impl RoundSample {
         self.rise_micros.min(self.fall_micros)
     }
 
-    /// Returns true if the path has marked packets, or has lost more than a bad link explains.
-    pub(super) const fn is_overrun(&self, packet_bytes: u64) -> bool {
-        let sent = self.bytes.saturating_add(self.lost_bytes);
-        let is_heavy = self.lost_bytes > sent / LOSS_DIVISOR && self.lost_bytes >= LOST_PACKETS_MIN * packet_bytes;
-        is_heavy || self.is_marked
+    /// Returns the lost part of the sent bytes, in thousandths.
+    pub(super) fn loss_permille(&self) -> u64 {
+        self.lost_bytes.saturating_mul(1_000) / self.bytes.saturating_add(self.lost_bytes).max(1)
     }
 }

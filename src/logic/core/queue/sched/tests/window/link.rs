@@ -1,14 +1,19 @@
-//! Simulated link that several flows share. It has one buffer, and may lose, delay and hold packets.
+//! Simulated link that several flows share. It has one buffer or a policer, and may lose, delay, reorder and hold packets.
+//!
+//! Senders detect losses as QUIC does (RFC 9002, section 6.1), so a packet that is late enough counts as lost.
 
 use std::collections::VecDeque;
 
 use super::super::Random;
+use crate::limits::LOSS_ROUND_TRIP_EIGHTHS;
 use crate::queue::sched::{Delivered, SendWindow};
 use crate::time::Time;
 
 const PACKET: u64 = 1_450;
 const STEP_MICROS: u64 = 250;
 const PROBE_MICROS: u64 = 1_000_000;
+/// Time of the rate that a policer lets pass at once.
+const POLICER_BURST_MICROS: u64 = 30_000;
 
 pub(super) enum Sender {
     Bridge(Box<SendWindow>),
@@ -72,18 +77,36 @@ impl Sender {
 
 struct Packet {
     sent: u64,
-    /// Time at which the sender learns its fate.
+    /// Time at which its acknowledgement arrives, or would arrive.
     known: u64,
     is_lost: bool,
+    is_late: bool,
 }
 
 struct Flow {
     sender: Sender,
+    /// Packets in flight, in the order of [`Packet::known`].
     packets: VecDeque<Packet>,
+    /// Packets that a later one has overtaken, in the order of sending.
+    missing: VecDeque<Packet>,
+    /// Latest round trip of a packet that has overtaken no other.
+    rtt_micros: u64,
     /// Time from which pacing allows the next packet.
     paced: u64,
     /// Time of the last acknowledgement.
     acknowledged: u64,
+}
+
+impl Flow {
+    fn deliver(&mut self, packet: &Packet, now: u64) -> u64 {
+        self.sender.on_packet(packet, now);
+        self.acknowledged = now;
+        PACKET
+    }
+
+    fn in_flight_bytes(&self) -> u64 {
+        (self.packets.len() + self.missing.len()) as u64 * PACKET
+    }
 }
 
 pub(super) struct Link {
@@ -95,8 +118,16 @@ pub(super) struct Link {
     pub(super) loss: u64,
     /// Longest random delay behind the buffer. Packets keep their order.
     pub(super) jitter_micros: u64,
+    /// Packets of a hundred that take another path, and the time that they take longer.
+    pub(super) late: (u64, u64),
+    /// True if the link drops the packets above its rate, and delays none.
+    pub(super) is_policed: bool,
+    /// The senders' host runs for the first of these times, and then pauses for about the second.
+    pub(super) host_micros: (u64, u64),
     now: u64,
     free_at: u64,
+    /// Beginning and end of the host's next pause.
+    pause: (u64, u64),
     flows: Vec<Flow>,
     random: Random,
 }
@@ -123,8 +154,12 @@ impl Link {
             buffer_micros: 333_000,
             loss: 0,
             jitter_micros: 0,
+            late: (0, 0),
+            is_policed: false,
+            host_micros: (0, 0),
             now: 0,
             free_at: 0,
+            pause: (0, 0),
             flows: Vec::new(),
             random: Random(7),
         };
@@ -133,7 +168,15 @@ impl Link {
     }
 
     pub(super) fn add(&mut self, sender: Sender) {
-        self.flows.push(Flow { sender, packets: VecDeque::new(), paced: 0, acknowledged: self.now });
+        let (packets, missing) = Default::default();
+        self.flows.push(Flow {
+            sender,
+            packets,
+            missing,
+            rtt_micros: self.rtt_micros,
+            paced: 0,
+            acknowledged: self.now,
+        });
     }
 
     pub(super) fn remove_last(&mut self) {
@@ -166,6 +209,11 @@ impl Link {
         self.free_at = self.now + millis * 1_000;
     }
 
+    /// Loses the packets that are under way, as a handover between radio cells can.
+    pub(super) fn lose_all(&mut self) {
+        self.flows.iter_mut().flat_map(|flow| &mut flow.packets).for_each(|packet| packet.is_lost = true);
+    }
+
     pub(super) fn run(&mut self, seconds: u64) -> Seen {
         let mut delivered = vec![0; self.flows.len()];
         let mut waits = Vec::new();
@@ -173,6 +221,9 @@ impl Link {
         let end = self.now + seconds * 1_000_000;
         while self.now < end {
             self.now += STEP_MICROS;
+            if self.is_host_paused() {
+                continue;
+            }
             for (place, bytes) in delivered.iter_mut().enumerate() {
                 *bytes += self.acknowledge(place);
                 self.send(place, &mut waits);
@@ -190,16 +241,40 @@ impl Link {
         }
     }
 
+    fn is_host_paused(&mut self) -> bool {
+        let (run_micros, pause_micros) = self.host_micros;
+        if pause_micros > 0 && self.now >= self.pause.1 {
+            let begins = self.now + run_micros;
+            self.pause = (begins, begins + pause_micros * (50 + self.random.next() % 100) / 100);
+        }
+        (self.pause.0..self.pause.1).contains(&self.now)
+    }
+
+    /// Tells a sender of its acknowledgements and losses. Returns the acknowledged bytes.
     fn acknowledge(&mut self, place: usize) -> u64 {
         let flow = &mut self.flows[place];
         let mut bytes = 0;
-        while flow.packets.front().is_some_and(|packet| packet.known <= self.now) {
-            let packet = flow.packets.pop_front().unwrap();
-            flow.sender.on_packet(&packet, self.now);
-            if !packet.is_lost {
-                bytes += PACKET;
-                flow.acknowledged = self.now;
+        while let Some(packet) = flow.packets.pop_front_if(|packet| packet.known <= self.now) {
+            if packet.is_lost || packet.is_late {
+                flow.missing.push_back(packet);
+            } else {
+                flow.rtt_micros = self.now - packet.sent;
+                bytes += flow.deliver(&packet, self.now);
             }
+        }
+        let late_micros = self.late.1;
+        while let Some(at) =
+            flow.missing.iter().position(|packet| !packet.is_lost && packet.known + late_micros <= self.now)
+        {
+            let packet = flow.missing.remove(at).unwrap();
+            bytes += flow.deliver(&packet, self.now);
+        }
+        // TCP declares a loss after three later packets, which take no time here.
+        let eighths = if matches!(flow.sender, Sender::Bridge(_)) { LOSS_ROUND_TRIP_EIGHTHS.into() } else { 0 };
+        while let Some(packet) =
+            flow.missing.pop_front_if(|packet| self.now - packet.sent >= flow.rtt_micros * eighths / 8)
+        {
+            flow.sender.on_packet(&Packet { is_lost: true, ..packet }, self.now);
         }
         bytes
     }
@@ -207,7 +282,7 @@ impl Link {
     /// Sends what the window allows. `waits` gets each packet's time in the buffer, or `None` if it was dropped.
     fn send(&mut self, place: usize, waits: &mut Vec<Option<u64>>) {
         let flow = &mut self.flows[place];
-        while flow.paced <= self.now && (flow.packets.len() as u64 + 1) * PACKET <= flow.sender.window() {
+        while flow.paced <= self.now && flow.in_flight_bytes() + PACKET <= flow.sender.window() {
             let gap = PACKET * self.rtt_micros * 2 / 3 / flow.sender.window();
             flow.paced = flow.paced.max(self.now.saturating_sub(4 * gap)) + gap;
             // Without acknowledgements, QUIC declares nothing lost, and only sends pairs of probes with a growing
@@ -219,7 +294,7 @@ impl Link {
                 flow.paced = self.now + pause_micros * (75 + self.random.next() % 50) / 100;
             }
             let wait = self.free_at.saturating_sub(self.now);
-            let is_dropped = wait > self.buffer_micros;
+            let is_dropped = wait > if self.is_policed { POLICER_BURST_MICROS } else { self.buffer_micros };
             if !is_dropped {
                 self.free_at = self.now + wait + PACKET * 1_000_000 / self.rate;
             }
@@ -227,7 +302,9 @@ impl Link {
             // The delay changes every 20 ms, as that of a radio link does with its turns.
             let jitter = Random(self.now / 20_000).next() % (self.jitter_micros + 1);
             let is_lost = is_dropped || self.random.next() % 1_000 < self.loss;
-            flow.packets.push_back(Packet { sent: self.now, known: self.free_at + self.rtt_micros + jitter, is_lost });
+            let is_late = self.late.0 > 0 && self.random.next() % 100 < self.late.0;
+            let known = if self.is_policed { self.now } else { self.free_at } + self.rtt_micros + jitter;
+            flow.packets.push_back(Packet { sent: self.now, known, is_lost, is_late });
         }
     }
 }
