@@ -140,7 +140,15 @@ impl Device {
         if publish.qos != Qos::Two || self.unreleased.insert(publish.id) {
             let (publisher, number) = std::str::from_utf8(publish.payload).unwrap().split_once(' ').unwrap();
             let message = (publisher.parse().unwrap(), number.parse().unwrap());
-            self.received.push(Delivery { message, qos: publish.qos, is_value: publish.retain, at: now });
+            let is_repeated_value = publish.is_duplicate
+                && self.received.iter().any(|earlier| earlier.is_value && earlier.message == message);
+            self.received.push(Delivery {
+                message,
+                qos: publish.qos,
+                is_value: publish.retain,
+                is_repeated_value,
+                at: now,
+            });
         }
     }
 

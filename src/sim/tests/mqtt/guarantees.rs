@@ -41,6 +41,8 @@ pub(super) struct Delivery {
     pub(super) qos: Qos,
     /// True if the delivery has the retain flag, as the current value of its topic.
     pub(super) is_value: bool,
+    /// True if it has the DUP flag, and the device has had this value before.
+    pub(super) is_repeated_value: bool,
     pub(super) at: Time,
 }
 
@@ -139,7 +141,10 @@ pub(super) fn check_values(devices: &[Device], reference: &Device) -> Result<(),
 /// retransmission with QoS 1 follow a later message with QoS 2, which the device does not get again.
 fn values_of(devices: &[Device], device: &Device) -> BTreeMap<&'static str, MessageId> {
     let mut seen = BTreeSet::new();
-    let news = device.received.iter().filter(|delivery| seen.insert(delivery.message) || delivery.is_value);
+    let news = device
+        .received
+        .iter()
+        .filter(|delivery| seen.insert(delivery.message) || (delivery.is_value && !delivery.is_repeated_value));
     let messages = news.map(|Delivery { message: id, .. }| (*id, devices[id.0].published[id.1]));
     messages.filter(|(_, message)| message.is_retained).map(|(id, message)| (message.topic, id)).collect()
 }
