@@ -61,7 +61,7 @@ impl Net {
 
     /// Returns the last read bytes in one piece.
     pub(super) fn last_read_bytes(&self) -> Vec<u8> {
-        self.parts.iter().flat_map(|part| part.iter().copied()).collect()
+        self.parts.concat()
     }
 
     /// Passes bytes to a session until it has consumed them all, as a node does.

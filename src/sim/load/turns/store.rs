@@ -191,7 +191,9 @@ impl<'r, 'm> Run<'r, 'm> {
         effects.replies.clear();
         effects.allowances.clear();
         let commands = std::mem::take(&mut effects.commands);
-        self.apply(commands);
+        if !commands.is_empty() {
+            self.apply(commands);
+        }
     }
 
     fn apply(&mut self, commands: Vec<Command>) {

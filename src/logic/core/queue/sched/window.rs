@@ -60,6 +60,8 @@ const REMEMBERED_ROUND_TRIPS: u64 = 5;
 const FULL_ROUNDS: u8 = 3;
 /// Number of rounds for which the window shrinks before a long queue must have become shorter.
 const BACKOFF_ROUNDS: u8 = 3;
+/// Divisor of the round trip. It gives the headroom up to which the window causes no loss by probing.
+const CALM_HEADROOM_DIVISOR: u64 = 16;
 /// Longest time that the smallest window should occupy a link, in microseconds. On a slower link, it shrinks by up to a
 /// half. At 64 kbit/s, it would otherwise keep a buffer of one second overflowing.
 const LEAST_WINDOW_MICROS_MAX: u64 = 500_000;
@@ -266,7 +268,7 @@ impl SendWindow {
         }
 
         // Congestion: heavy loss, a router's mark, or a long queue.
-        let is_calm = self.headroom.micros() <= path_micros / 16 && !self.cap.has_queue();
+        let is_calm = self.headroom.micros() <= path_micros / CALM_HEADROOM_DIVISOR && !self.cap.has_queue();
         if self.link_loss.add(round, self.packet_bytes, is_calm) {
             self.headroom.on_overrun(path_micros);
             self.backoff = None;

@@ -1,8 +1,10 @@
-//! Simulated link that several flows share. It has one buffer or a policer, and may lose, delay, reorder and hold packets.
+//! Simulated link that several flows share. It has one buffer or a policer, and may lose, delay, reorder and hold
+//! packets.
 //!
 //! Senders detect losses as QUIC does (RFC 9002, section 6.1), so a packet that is late enough counts as lost.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 
 use super::super::Random;
 use crate::limits::LOSS_ROUND_TRIP_EIGHTHS;
@@ -118,16 +120,18 @@ pub(super) struct Link {
     pub(super) loss: u64,
     /// Longest random delay behind the buffer. Packets keep their order.
     pub(super) jitter_micros: u64,
-    /// Packets of a hundred that take another path, and the time that they take longer.
-    pub(super) late: (u64, u64),
+    /// Packets of a hundred that take a longer path, and the time by which they are late.
+    pub(super) late_percent: u64,
+    pub(super) late_micros: u64,
     /// True if the link drops the packets above its rate, and delays none.
     pub(super) is_policed: bool,
-    /// The senders' host runs for the first of these times, and then pauses for about the second.
-    pub(super) host_micros: (u64, u64),
+    /// Time for which the senders' host runs, and the average time for which it then pauses.
+    pub(super) host_run_micros: u64,
+    pub(super) host_pause_micros: u64,
     now: u64,
     free_at: u64,
-    /// Beginning and end of the host's next pause.
-    pause: (u64, u64),
+    /// The host's next pause.
+    pause: Range<u64>,
     flows: Vec<Flow>,
     random: Random,
 }
@@ -154,12 +158,14 @@ impl Link {
             buffer_micros: 333_000,
             loss: 0,
             jitter_micros: 0,
-            late: (0, 0),
+            late_percent: 0,
+            late_micros: 0,
             is_policed: false,
-            host_micros: (0, 0),
+            host_run_micros: 0,
+            host_pause_micros: 0,
             now: 0,
             free_at: 0,
-            pause: (0, 0),
+            pause: 0..0,
             flows: Vec::new(),
             random: Random(7),
         };
@@ -242,12 +248,11 @@ impl Link {
     }
 
     fn is_host_paused(&mut self) -> bool {
-        let (run_micros, pause_micros) = self.host_micros;
-        if pause_micros > 0 && self.now >= self.pause.1 {
-            let begins = self.now + run_micros;
-            self.pause = (begins, begins + pause_micros * (50 + self.random.next() % 100) / 100);
+        if self.host_pause_micros > 0 && self.now >= self.pause.end {
+            let begins = self.now + self.host_run_micros;
+            self.pause = begins..begins + self.host_pause_micros * (50 + self.random.next() % 100) / 100;
         }
-        (self.pause.0..self.pause.1).contains(&self.now)
+        self.pause.contains(&self.now)
     }
 
     /// Tells a sender of its acknowledgements and losses. Returns the acknowledged bytes.
@@ -262,9 +267,8 @@ impl Link {
                 bytes += flow.deliver(&packet, self.now);
             }
         }
-        let late_micros = self.late.1;
         while let Some(at) =
-            flow.missing.iter().position(|packet| !packet.is_lost && packet.known + late_micros <= self.now)
+            flow.missing.iter().position(|packet| !packet.is_lost && packet.known + self.late_micros <= self.now)
         {
             let packet = flow.missing.remove(at).unwrap();
             bytes += flow.deliver(&packet, self.now);
@@ -302,7 +306,7 @@ impl Link {
             // The delay changes every 20 ms, as that of a radio link does with its turns.
             let jitter = Random(self.now / 20_000).next() % (self.jitter_micros + 1);
             let is_lost = is_dropped || self.random.next() % 1_000 < self.loss;
-            let is_late = self.late.0 > 0 && self.random.next() % 100 < self.late.0;
+            let is_late = self.late_percent > 0 && self.random.next() % 100 < self.late_percent;
             let known = if self.is_policed { self.now } else { self.free_at } + self.rtt_micros + jitter;
             flow.packets.push_back(Packet { sent: self.now, known, is_lost, is_late });
         }

@@ -39,7 +39,7 @@ fn a_handover_to_a_longer_and_lossy_path_is_forgotten() {
 fn reordering_is_no_loss() {
     for (late_percent, late_ms) in [(33, 20), (25, 10), (50, 25)] {
         let mut link = settled(4_000, 40, 0);
-        link.late = (late_percent, late_ms * 1_000);
+        (link.late_percent, link.late_micros) = (late_percent, late_ms * 1_000);
         let seen = link.run(20);
         assert!(seen.percents[0] >= 90, "{late_percent} % are {late_ms} ms late: {seen:?}");
     }
@@ -49,7 +49,7 @@ fn reordering_is_no_loss() {
 fn the_pauses_of_a_busy_host_are_no_queue_on_a_lossy_link() {
     for (run_ms, pause_ms) in [(5, 10), (1, 10), (20, 30)] {
         let mut link = settled(1_000, 5, 50);
-        link.host_micros = (run_ms * 1_000, pause_ms * 1_000);
+        (link.host_run_micros, link.host_pause_micros) = (run_ms * 1_000, pause_ms * 1_000);
         let seen = link.run(40);
         assert!(seen.percents[0] >= 80, "{pause_ms} ms after each {run_ms} ms: {seen:?}");
     }
