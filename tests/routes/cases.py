@@ -74,7 +74,11 @@ async def reordering(diamond):
     link = diamond.links["ab"]
     # The times are long, so that the delays of a busy machine do not matter.
     link.round_trip_seconds, link.late_share, link.late_seconds = 0.12, 1 / 3, 0.05
+    # Only the penalty for heavy loss moves routes to such a backup.
+    diamond.settings["ac"] = ["metric = 1000"]
     await diamond.start()
+    await diamond.await_route("ab")
+    await diamond.await_route("bd", "d", "a")
     await Traffic("live", 100, 1_000).start(diamond)
     await watch_routes(diamond)
     loss = await diamond.brokers["a"].count("edge_loss_permille", 'edge="ab"')

@@ -30,8 +30,8 @@ impl LinkLoss {
         (self.scaled_permille / AVERAGED_ROUNDS).min(LINK_PERMILLE_MAX)
     }
 
-    /// Applies a round, and returns true if it has overrun the path. `is_calm` is true if the path has no queue, and the
-    /// window does not probe for more. Otherwise a policer's drops would count as the link's own.
+    /// Applies a round, and returns true if it has overrun the path. `is_calm` is true if the path has no queue, and
+    /// the window does not probe for more. Otherwise a policer's drops would count as the link's own.
     pub(super) fn add(&mut self, round: &RoundSample, packet_bytes: u64, is_calm: bool) -> bool {
         if std::mem::take(&mut self.is_recovering) {
             return false;
