@@ -43,7 +43,7 @@ const LAYERS: &[(&str, &str)] = &[
         "src/cli/",
         "core wire pki settings engine files os net client enroll config protocol node fabric controller tenant devices migrate archive forward proxy backup load demo dev",
     ),
-    ("src/sim/", "core wire engine stream"),
+    ("src/sim/", "core wire engine stream host"),
     ("", "cli"),
 ];
 
