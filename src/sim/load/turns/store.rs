@@ -119,7 +119,7 @@ impl<'r, 'm> Run<'r, 'm> {
     fn step(&mut self, step: &Step) -> Result<(), Violation> {
         match step.verb {
             Verb::Sub => {
-                (0..step.times).try_for_each(|at| self.subscribe(Repetition { step, at }.filter().as_bytes()))?
+                (0..step.times).try_for_each(|at| self.subscribe(Repetition { step, at }.filter().as_bytes()))?;
             }
             Verb::Wait => self.net.now = self.net.now.plus_millis(WAIT_MS),
             Verb::Restart => {
