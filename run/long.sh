@@ -24,8 +24,8 @@ Runs the named parts, or all of them, and ends with a line for each. The exit co
              and in a tunnel (run/bench/links.sh --stay; 12 min, needs root)
   tiers      each load gets 80 % of its fair share and under 2 % cross an edge again, whichever edge between four brokers is slow
              (run/bench/tiers.sh; 20 min, needs root and a quiet machine)
-  star       each tenant gets 90 % of its share of a line that all edges of a hub cross, and no bridge ends if the line is not stated
-             (run/bench/tiers.sh star; 12 min, needs root and a quiet machine)
+  star       each tenant gets its share of a stated or found line that all edges of a hub cross, no bridge ends, and the search costs
+             separate links at most a tenth (run/bench/tiers.sh star; 25 min, needs root and a quiet machine)
   cuts       in a cut of five minutes, every copy is delivered or counted, with real brokers and in 20 random meshes (7 min)
   join       a fabric renews itself for five years of a fast clock, and 2,000 agents join in a minute without delaying another tenant
              (run/tests/lifetimes_test.sh --years, enrolment_test.sh and enroll_proxy_test.sh in full, run/bench/join.sh and clients.sh; 30 min)
@@ -250,7 +250,8 @@ part_tiers() { prepare python ip namespaces tun && MESH_BIN=$MESH_BIN run/bench/
 # shellcheck disable=SC2329
 part_star() {
     prepare python ip namespaces tun && MESH_BIN=$MESH_BIN run/bench/tiers.sh star --method stated &&
-        MESH_BIN=$MESH_BIN run/bench/tiers.sh star --case collapse --method unstated
+        MESH_BIN=$MESH_BIN run/bench/tiers.sh star --case shares changing lan collapse --method unstated &&
+        MESH_BIN=$MESH_BIN run/bench/tiers.sh star --case separate --method own unstated --busy
 }
 
 # shellcheck disable=SC2329

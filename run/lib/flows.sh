@@ -16,6 +16,7 @@ declare -gA MEASURED_WIRE=()
 start_flows() {
     local base=$MESH_DIR/run/$1 options=()
     if has_line; then options=(--netns "$(netns line-outside)" --node-netns "$LINE_NODE" "$(netns line-inside)"); fi
+    [ -z "$LINE_NEIGHBOUR" ] || options+=(--node-netns "$LINE_NEIGHBOUR" "$(netns line-inside)")
     rm -f "$base.ready"
     # In a session of its own, Linux wakes the process in time on a busy machine.
     MESH_DIR=$MESH_DIR setsid python3 -m support.flows --ready-file "$base.ready" "${options[@]}" "$@" \

@@ -9,6 +9,8 @@
 
 # The broker behind the line. It is empty while there is no line.
 LINE_NODE=
+# A further broker on its side of the line, whose edge does not cross the line. Set it before start_node.
+LINE_NEIGHBOUR=
 # The process that delays the packets, if the line has a round trip.
 LINE_DELAY_PID=
 # Address of each side, as the other side dials it.
@@ -67,6 +69,24 @@ shape_line() {
     done
 }
 
+# split_line NODE:BITS_PER_S…: gives the edge of each of these brokers a link of its own, in place of the shared line.
+split_line() {
+    local direction link class port
+    local -A port_of=([up]=dport [down]=sport)
+    for direction in up down; do
+        local device=(dev "${LINE_INTERFACE[$direction]}")
+        in_netns line-router tc qdisc replace "${device[@]}" root handle 2: htb
+        class=0
+        for link in "$@"; do
+            class=$((class + 1)) port=$(node_key "${link%:*}" bridge_port)
+            in_netns line-router tc class add "${device[@]}" parent 2: classid "2:$class" htb rate "${link#*:}bit" quantum 1500
+            in_netns line-router tc qdisc add "${device[@]}" parent "2:$class" bfifo limit "$((${link#*:} / 24))"
+            in_netns line-router tc filter add "${device[@]}" parent 2: protocol ip \
+                u32 match ip "${port_of[$direction]}" "$port" 0xffff flowid "2:$class"
+        done
+    done
+}
+
 # line_counters up|down: prints the bytes and the packets that the line has carried, and the packets that it has dropped.
 line_counters() {
     in_netns line-router tc -s qdisc show dev "${LINE_INTERFACE[$1]}" |
@@ -79,11 +99,11 @@ close_line() {
     has_line || return 0
     [ -z "$LINE_DELAY_PID" ] || end_children "$LINE_DELAY_PID"
     for side in inside router outside; do ip netns del "$(netns "line-$side")" 2>/dev/null || true; done
-    LINE_NODE='' LINE_DELAY_PID=''
+    LINE_NODE='' LINE_NEIGHBOUR='' LINE_DELAY_PID=''
 }
 
 # line_netns NODE: prints the name of the broker's namespace.
-line_netns() { if [ "$1" = "$LINE_NODE" ]; then netns line-inside; else netns line-outside; fi; }
+line_netns() { if [[ $1 == "$LINE_NODE" || $1 == "$LINE_NEIGHBOUR" ]]; then netns line-inside; else netns line-outside; fi; }
 
 # set_via NODE: sets the caller's array 'via' to the words that run a command in the broker's network.
 # shellcheck disable=SC2034
@@ -95,6 +115,7 @@ set_via() {
 # point_over_line NODE: replaces the host in each address that this broker dials across the line.
 point_over_line() {
     local config=$MESH_DIR/nodes/$1/node.toml edges='' host=${LINE_HOST[outside]}
+    [ "$1" != "$LINE_NEIGHBOUR" ] || return 0
     if [ "$1" != "$LINE_NODE" ]; then
         edges="\\|^peer = \"$(node_key "$LINE_NODE" regionname)/$(node_key "$LINE_NODE" agentname)\"|,/^\$/"
         host=${LINE_HOST[inside]}

@@ -12,6 +12,8 @@ PAYLOAD_PER_MILLE=$((940 * 1000 / 1079))
 LONE_MESSAGE_BYTES=300 LONE_ACKNOWLEDGEMENT_BYTES=180
 # Time from a change of the load to the measurement.
 SETTLE_SECONDS=4
+# The same for a line that the hub must find, and the time that it gets after the line has changed.
+SEARCH_SECONDS=20 CHANGE_SECONDS=15
 # Time in which new bridges exchange their keys and routes over a thin line.
 START_SECONDS=20
 # The same for a large star, until each calm edge has also announced its cost to all the others.
@@ -58,26 +60,108 @@ bridge_ends() {
     say "$sum"
 }
 
-case_shares() {
-    local tenant goodput of_share use seconds fair=$((USABLE * PAYLOAD_PER_MILLE / 1000)) figures=''
+# start_rivals FIRST: weight 1 floods the regions from FIRST on, except for the last. Weight 3 floods that one.
+start_rivals() {
+    local direction directions=("$DIRECTION")
+    [ "$DIRECTION" != both ] || directions=(out in)
+    start_printed flood < <(for direction in "${directions[@]}"; do
+        star_flows "$direction" light "$1" "$((REGIONS - 1))" "$(flood_rate "$RATE")"
+        star_flows "$direction" heavy "$REGIONS" "$REGIONS" "$(flood_rate "$RATE")"
+    done)
+}
+
+# measure_shares SETTLE_SECONDS [PHASE]: reports the shares of the rivals in USABLE.
+measure_shares() {
+    local tenant goodput of_share use seconds fair=$((USABLE * PAYLOAD_PER_MILLE / 1000)) figures='' least=85
     local -A quarters=([heavy]=3 [light]=1)
-    [ "$REGIONS" -le 5 ] || sleep "$LARGE_START_SECONDS"
-    start_printed flood < <(
-        star_flows "$DIRECTION" light 1 "$((REGIONS - 1))" "$(flood_rate "$RATE")"
-        star_flows "$DIRECTION" heavy "$REGIONS" "$REGIONS" "$(flood_rate "$RATE")"
-    )
+    [ "$METHOD" != stated ] || least=90
     # Only whole messages count, so each edge of weight 1 needs time for 30 of them.
     seconds=$((30 * 8000 * (REGIONS - 1) * 4 / fair))
-    settle_and_measure "${DURATION:-$((seconds > 20 ? seconds : 20))}"
+    [ "$DIRECTION" != both ] || fair=$((2 * fair))
+    sleep "$1"
+    measure_flows "${DURATION:-$((seconds > 20 ? seconds : 20))}"
     for tenant in heavy light; do
         goodput=$(flow_goodput $tenant)
         of_share=$(percent "$goodput" "$((fair * quarters[$tenant] / 4))")
         figures+="weight ${quarters[$tenant]}: $(kbit "$goodput"), $(flow_share_percent $tenant) % of all, $of_share % of its share; "
-        aim "weight_${quarters[$tenant]}.share_percent" "$of_share" least 90
+        aim "${2:+$2.}weight_${quarters[$tenant]}.share_percent" "$of_share" least $least
     done
     use=$(percent "$(wire_rate "$FORTH")" "$USABLE")
-    report "${figures}line $use % used, $(wire_loss_percent "$FORTH") % of packets dropped"
-    aim used_percent "$use" least 90
+    report "${2:+$2: }${figures}line $use % used, $(wire_loss_percent "$FORTH") % of packets dropped"
+    aim "${2:+$2.}used_percent" "$use" least $least
+}
+
+case_shares() {
+    [ "$REGIONS" -le 5 ] || sleep "$LARGE_START_SECONDS"
+    start_rivals 1
+    if [[ $METHOD == unstated || $METHOD == overstated ]]; then measure_shares $SEARCH_SECONDS; else measure_shares $SETTLE_SECONDS; fi
+}
+
+case_changing() {
+    start_rivals 1
+    sleep $SEARCH_SECONDS
+    USABLE=$((RATE / 2))
+    shape_line "$USABLE" "$USABLE"
+    measure_shares $CHANGE_SECONDS halved
+    USABLE=$RATE
+    shape_line "$USABLE" "$USABLE"
+    measure_shares $CHANGE_SECONDS doubled
+}
+
+case_lan() {
+    local offered=$((4 * RATE))
+    start_printed lan < <(star_flows "$DIRECTION" quiet 1 1 "$((offered / 8000))")
+    start_rivals 2
+    measure_shares $SEARCH_SECONDS
+    report "the edge beside the line carries $(kbit "$(flow_goodput quiet)") of $(kbit "$offered"), with a p99 of $(flow_p99_ms quiet) ms"
+    aim lan.carried_percent "$(percent "$(flow_goodput quiet)" "$offered")" least 97
+}
+
+# compare_with_own NAME BITS_PER_S LEAST_PERCENT: the method 'own' saves its rate, and a later method must keep a part of it.
+compare_with_own() {
+    local saved=$WORK/own.$CASE.$DIRECTION.$1
+    if [ "$METHOD" = own ]; then
+        say "$2" >"$saved"
+    elif [ -e "$saved" ]; then
+        aim "$1.of_own_percent" "$(percent "$2" "$(<"$saved")")" least "$3"
+    fi
+}
+
+case_tcp() {
+    local seconds=${DURATION:-60} server client reverse=() heavy light
+    need_tool iperf3
+    [ "$DIRECTION" = out ] || reverse=(--reverse)
+    ip netns exec "$(netns line-outside)" iperf3 --server --one-off &>/dev/null &
+    server=$!
+    start_rivals 1
+    ip netns exec "$(netns line-inside)" iperf3 --client "${LINE_HOST[outside]}" --congestion cubic "${reverse[@]}" \
+        --time "$((SEARCH_SECONDS + seconds + 5))" &>/dev/null &
+    client=$!
+    sleep $SEARCH_SECONDS
+    measure_flows "$seconds"
+    end_children "$client" "$server"
+    heavy=$(flow_goodput heavy) light=$(flow_goodput light)
+    report "weight 3: $(kbit "$heavy"); weight 1: $(kbit "$light"); line $(percent "$(wire_rate "$FORTH")" "$USABLE") % used"
+    compare_with_own bridges "$((heavy + light))" 50
+}
+
+# Weight 3 has too little by the shares of one line, so the hub makes trials. Those of the first minute count, too.
+case_separate() {
+    local number links=() tenant figures=''
+    for ((number = 1; number <= REGIONS; number++)); do links+=("r$number-broker:$RATE"); done
+    split_line "${links[@]}"
+    start_printed quiet < <(star_flows "$DIRECTION" quiet 1 1 "$QUIET_PER_S" class=ctrl bytes=100)
+    start_printed flood < <(
+        star_flows "$DIRECTION" light 2 "$((REGIONS - 1))" "$(flood_rate "$((RATE * (REGIONS - 2)))")"
+        star_flows "$DIRECTION" heavy "$REGIONS" "$REGIONS" "$(flood_rate "$RATE")"
+    )
+    sleep $SETTLE_SECONDS
+    measure_flows "${DURATION:-60}"
+    for tenant in heavy light; do
+        figures+="$tenant $(kbit "$(flow_goodput $tenant)"); "
+        compare_with_own $tenant "$(flow_goodput $tenant)" 90
+    done
+    report "${figures}p99 of the edge without a flood $(flow_p99_ms quiet) ms"
 }
 
 case_idle() {
