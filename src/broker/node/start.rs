@@ -371,6 +371,7 @@ pub(crate) fn attach_to_lines(link: &Link, edge: &EdgeConfig) {
         uplink: own.line.uplink_bits_per_s.map(bytes_per_second),
         downlink: own.line.downlink_bits_per_s.map(bytes_per_second),
         peer_downlink: peer.line.downlink_bits_per_s.map(bytes_per_second),
+        has_own_line: edge.has_own_line,
     };
     link.inbox().push_batch(|lanes| lanes.set_line_rates(rates));
 }

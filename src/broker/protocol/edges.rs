@@ -41,8 +41,11 @@ pub struct Edges {
 pub struct Line {
     /// `uplink` or `downlink`.
     pub direction: String,
-    /// Stated rate.
+    /// Rate of the line, with packet headers.
     pub rate_bits_per_s: u64,
+    /// True if the broker has found the rate by itself. Otherwise the plan states it.
+    #[serde(default)]
+    pub is_found: bool,
     /// Recent rate of all packets of the edges, with their headers; absent in a report for one tenant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub used_bits_per_s: Option<u64>,
@@ -62,7 +65,7 @@ pub struct LineShare {
     pub tenant: String,
     /// Weight of the tenant.
     pub weight: u32,
-    /// The tenant's part of the stated rate while all tenants of the line have a backlog.
+    /// The tenant's part of the rate while all tenants of the line have a backlog.
     pub guaranteed_bits_per_s: u64,
     /// Rate that the line has recently granted to the tenant.
     pub achieved_bits_per_s: u64,

@@ -69,8 +69,8 @@ struct SharedWindow {
     return_micros: AtomicU64,
     /// Shortest round trip of a packet since it was last taken, in microseconds; `u64::MAX` without one.
     fastest_micros: AtomicU64,
-    /// True while heavy loss keeps the window below its ordinary size.
-    is_capped: AtomicBool,
+    /// True while the edge takes credit from a found line.
+    is_on_found_line: AtomicBool,
     /// Pause after a full packet, in microseconds; 0 unless the cap is below one packet.
     pause_micros: AtomicU64,
     /// Largest window in bytes.
@@ -93,7 +93,7 @@ impl SharedWindow {
             configured_rate: AtomicU64::new(0),
             return_micros: AtomicU64::new(0),
             fastest_micros: AtomicU64::new(u64::MAX),
-            is_capped: AtomicBool::new(false),
+            is_on_found_line: AtomicBool::new(false),
             pause_micros: AtomicU64::new(0),
             limit_bytes: AtomicU64::new(SEND_WINDOW_BYTES_BASE),
             tunnel_is_lossy: OnceLock::new(),
@@ -106,7 +106,6 @@ impl SharedWindow {
     fn adopt(&self, window: &SendWindow, in_flight_bytes: u64) -> Flight {
         self.rate.store(window.known_rate().unwrap_or(0), Ordering::Relaxed);
         self.packet_data_bytes.store(Flight::new(window).data_bytes(), Ordering::Relaxed);
-        self.is_capped.store(window.is_capped(), Ordering::Relaxed);
         self.pause_micros.store(window.pause_micros(), Ordering::Relaxed);
         self.update_flight(|flight| flight.on_acknowledged(window, in_flight_bytes))
     }
@@ -176,6 +175,7 @@ impl Controller for WindowController {
             let configured = self.shared.configured_rate.load(Ordering::Relaxed);
             self.window.set_rate(if configured > 0 { Some(configured) } else { None });
             self.window.set_return_micros(self.shared.return_micros.load(Ordering::Relaxed));
+            self.window.set_found_line(self.shared.is_on_found_line.load(Ordering::Relaxed));
             self.window.set_limit(self.shared.limit_bytes.load(Ordering::Relaxed));
             self.window.on_delivered(delivered, Time(micros_between(now, self.created_at)));
         }
@@ -302,9 +302,9 @@ impl Window {
         if micros == u64::MAX { None } else { Some(micros) }
     }
 
-    /// Returns true while heavy loss keeps the window below its ordinary size.
-    pub fn is_capped(&self) -> bool {
-        self.0.is_capped.load(Ordering::Relaxed)
+    /// See [`SendWindow::set_found_line`].
+    pub fn set_found_line(&self, is_on_line: bool) {
+        self.0.is_on_found_line.store(is_on_line, Ordering::Relaxed);
     }
 
     /// Sets the largest window of this window's connection, in bytes.

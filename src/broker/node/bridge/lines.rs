@@ -1,16 +1,19 @@
-//! Runs the tasks that grant credit on this broker's *line*, a link of a stated rate that several edges share. There is
-//! one task for each direction.
+//! Runs the tasks of this broker's *line*, a link that several edges share. One task for each direction grants credit,
+//! and a third searches for the line's rate.
 
 use std::future::poll_fn;
+use std::time::Duration;
 
-use glocal_core::queue::sched::Direction;
-use glocal_engine::shared::lines::grant;
+use glocal_core::queue::sched::{Direction, FINDER_TICK_MS};
+use glocal_engine::shared::lines::{LineSearch, grant};
 use glocal_os::fine_timer::FineTimer;
 
 use crate::context::Context;
 
-/// Starts both tasks. They sleep while the plan states no line.
+/// Starts the tasks. They sleep while the plan states no line, and at most one edge is congested.
 pub(crate) fn start_lines(context: &Context) {
+    let searching = context.stop.clone().run_until_cancelled_owned(search(context.clone()));
+    context.tasks.spawn_on(searching, &context.bridges.threads);
     for direction in Direction::ALL {
         let context = context.clone();
         let tasks = context.tasks.clone();
@@ -33,6 +36,16 @@ async fn issue_grants(context: &Context, direction: Direction) {
                 timer.get_or_insert_with(|| FineTimer::new(context.clock)).sleep_until(next).await;
             }
             _ => tokio::task::yield_now().await,
+        }
+    }
+}
+
+async fn search(context: Context) {
+    let mut search = LineSearch::default();
+    loop {
+        poll_fn(|cx| context.shared.lines.poll_congestion(cx)).await;
+        while search.tick(&context.shared, context.clock.now()) {
+            tokio::time::sleep(Duration::from_millis(FINDER_TICK_MS)).await;
         }
     }
 }

@@ -14,7 +14,7 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -47,6 +47,8 @@ const LIVENESS_CHECK_MS: u64 = 100;
 /// Size of the headers of Ethernet, IP and UDP before each datagram, in bytes.
 const IPV4_HEADERS_BYTES: u64 = 42;
 const IPV6_HEADERS_BYTES: u64 = 62;
+/// Bytes of a QUIC packet that carry no data. A mere acknowledgement has about this size.
+const QUIC_HEADERS_BYTES: u64 = 40;
 /// Size of a full packet on a slow link, in bytes.
 const ETHERNET_PACKET_BYTES: u64 = 1_500;
 
@@ -54,8 +56,6 @@ const ETHERNET_PACKET_BYTES: u64 = 1_500;
 pub(super) struct Measured {
     /// Smoothed round-trip time.
     rtt_micros: u64,
-    /// True while heavy loss keeps the send window below its ordinary size.
-    is_capped: bool,
     /// The peer's address, if it has changed.
     moved_to: Option<SocketAddr>,
 }
@@ -63,7 +63,6 @@ pub(super) struct Measured {
 impl Measured {
     pub(super) fn apply(self, state: &mut ConnectionState) {
         state.rtt_micros = self.rtt_micros;
-        state.is_window_capped = self.is_capped;
         if let Some(remote) = self.moved_to {
             state.remote = remote.to_string();
         }
@@ -84,6 +83,10 @@ pub(super) struct Path {
     grace_ms: u64,
     pace: Pace,
     window: Option<Window>,
+    /// Bytes in flight at the last check.
+    in_flight_bytes: AtomicU64,
+    /// Shortest round trip since the last report, in microseconds.
+    fastest_micros: Mutex<Option<u64>>,
 }
 
 impl Path {
@@ -108,6 +111,8 @@ impl Path {
             grace_ms,
             pace,
             window: Window::of(connection),
+            in_flight_bytes: AtomicU64::new(0),
+            fastest_micros: Mutex::new(None),
         };
         (path, to_answer)
     }
@@ -133,12 +138,11 @@ impl Path {
             let now = clock.now();
             let rtt_micros = micros(stats.path.rtt);
             let earlier = std::mem::replace(&mut remote, self.connection.remote_address());
-            let is_capped = self.window.as_ref().is_some_and(Window::is_capped);
             // A NAT or a mobile network can give the peer a new address.
             let moved_to = if remote == earlier { None } else { Some(remote) };
-            update(Measured { rtt_micros, is_capped, moved_to });
+            update(Measured { rtt_micros, moved_to });
             let before = std::mem::replace(&mut counted, stats);
-            count_traffic(context, edge, [&before, &stats], remote, now);
+            self.count_traffic(context, edge, [&before, &stats], remote, now);
             self.follow_config(context, edge, &mut config);
             self.adapt_window(context, &mut limit, &stats, now);
 
@@ -154,6 +158,44 @@ impl Path {
             }
             let is_silent = peer == PeerState::Silent || streams == PeerState::Silent;
             self.is_silent.send_if_modified(|was_silent| std::mem::replace(was_silent, is_silent) != is_silent);
+        }
+    }
+
+    /// Adds the traffic between two checks to the edge's counters, and reports it to the edge's rates and lines.
+    fn count_traffic(
+        &self,
+        context: &Context,
+        edge: &EdgeStatus,
+        [before, stats]: [&ConnectionStats; 2],
+        remote: SocketAddr,
+        now: Time,
+    ) {
+        edge.sent_bytes.add(stats.udp_tx.bytes - before.udp_tx.bytes);
+        edge.received_bytes.add(stats.udp_rx.bytes - before.udp_rx.bytes);
+        let Some(link) = context.shared.link(edge.edge().key()) else { return };
+        let fastest_micros = self.window.as_ref().and_then(Window::take_fastest_micros);
+        let mut for_costs = self.fastest_micros.lock();
+        *for_costs = for_costs.iter().copied().chain(fastest_micros).min();
+        drop(for_costs);
+
+        let header_bytes = if remote.ip().to_canonical().is_ipv4() { IPV4_HEADERS_BYTES } else { IPV6_HEADERS_BYTES };
+        let on_wire = |udp: UdpStats| udp.bytes + udp.datagrams * header_bytes;
+        let quic_bytes = (stats.udp_rx.datagrams - before.udp_rx.datagrams) * QUIC_HEADERS_BYTES;
+        let in_flight_bytes = self.window.as_ref().map_or(0, Window::used_bytes);
+        let in_flight_before = self.in_flight_bytes.swap(in_flight_bytes, Ordering::Relaxed);
+        let report = WireReport {
+            sent_bytes: on_wire(stats.udp_tx) - on_wire(before.udp_tx),
+            received_bytes: on_wire(stats.udp_rx) - on_wire(before.udp_rx),
+            arrived_data_bytes: (stats.udp_rx.bytes - before.udp_rx.bytes).saturating_sub(quic_bytes),
+            in_flight_growth_bytes: in_flight_bytes.cast_signed() - in_flight_before.cast_signed(),
+            sent_packets: stats.path.sent_packets.saturating_sub(before.path.sent_packets),
+            lost_packets: stats.path.lost_packets.saturating_sub(before.path.lost_packets),
+            rtt_micros: micros(stats.path.rtt),
+            fastest_micros,
+        };
+        let is_on_found_line = link.report(report, &context.shared, now);
+        if let Some(window) = &self.window {
+            window.set_found_line(is_on_found_line);
         }
     }
 
@@ -228,7 +270,7 @@ impl Path {
         let path = self.connection.stats().path;
         PathReport {
             rtt_micros: micros(path.rtt),
-            fastest_micros: self.window.as_ref().and_then(Window::take_fastest_micros),
+            fastest_micros: self.fastest_micros.lock().take(),
             sent_packets: path.sent_packets,
             lost_packets: path.lost_packets,
         }
@@ -280,28 +322,6 @@ impl Path {
     /// which the queue can hold. If the queue is full, the probe is not acknowledged.
     pub(super) fn queue_acknowledgement(&self, id: u64) {
         let _ = self.answers.try_send(id);
-    }
-}
-
-/// Adds the traffic between two checks to the edge's counters, and charges it to the stated rates.
-fn count_traffic(
-    context: &Context,
-    edge: &EdgeStatus,
-    [before, stats]: [&ConnectionStats; 2],
-    remote: SocketAddr,
-    now: Time,
-) {
-    edge.sent_bytes.add(stats.udp_tx.bytes - before.udp_tx.bytes);
-    edge.received_bytes.add(stats.udp_rx.bytes - before.udp_rx.bytes);
-    let header_bytes = if remote.ip().to_canonical().is_ipv4() { IPV4_HEADERS_BYTES } else { IPV6_HEADERS_BYTES };
-    let on_wire = |udp: UdpStats| udp.bytes + udp.datagrams * header_bytes;
-    let report = WireReport {
-        sent_bytes: on_wire(stats.udp_tx) - on_wire(before.udp_tx),
-        received_bytes: on_wire(stats.udp_rx) - on_wire(before.udp_rx),
-        rtt_micros: micros(stats.path.rtt),
-    };
-    if let Some(link) = context.shared.link(edge.edge().key()) {
-        link.report(report, &context.shared, now);
     }
 }
 

@@ -54,8 +54,8 @@ catalogue! {
     ConnectionDown in Edge;
     /// Messages wait for an edge.
     EdgeFull in Edge;
-    /// Edges seem to share a full line whose rate is not stated.
-    LineUnstated in Edge;
+    /// Weights do not hold on a full line, whose rate the broker cannot find.
+    LineUnfair in Edge;
     /// Messages wait long for the acknowledgement of a reachable broker.
     PathSlow in Edge;
     /// Routes avoid an edge that loses packets or fails repeatedly.

@@ -124,13 +124,18 @@ fn traffic_line(edge: &Edge) -> Option<String> {
     if is_limited { Some(format!("{}: {traffic}", edge.bridge.name)) } else { None }
 }
 
-fn line_summary(Line { direction, rate_bits_per_s, used_bits_per_s, edges, .. }: &Line) -> String {
+fn line_summary(Line { direction, rate_bits_per_s, is_found, used_bits_per_s, edges, .. }: &Line) -> String {
     let edges = if edges.is_empty() {
         "no edge, because all have own_line".to_owned()
     } else {
         names(edges, NAMES_PER_CELL_MAX)
     };
-    let mut parts = vec![format!("{direction}: {} for {edges}", BitRate(*rate_bits_per_s))];
+    let rate = if *is_found {
+        format!("{} (found)", measured_rate(*rate_bits_per_s))
+    } else {
+        BitRate(*rate_bits_per_s).to_string()
+    };
+    let mut parts = vec![format!("{direction}: {rate} for {edges}")];
     parts.extend(used_bits_per_s.map(|bits| format!("{} used", measured_rate(bits))));
     parts.join("; ")
 }

@@ -5,7 +5,7 @@
 //! weights. `ClassQueue` shares the part of one tenant among its four classes, so a tenant does not get a larger part
 //! by publishing its flood as `live`. The egress of a session is [`SessionLanes`]: control frames go first, then the
 //! session's own tenant and the observed ones take turns by bytes, each with its own `ClassQueue`. A [`Line`] shares a
-//! link among the lanes of several edges in the same way.
+//! link among the lanes of several edges in the same way, and a [`Finder`] finds its rate.
 //!
 //! The schedulers give these guarantees:
 //!
@@ -21,6 +21,7 @@ mod backpressure;
 mod class_round;
 mod classes;
 mod credit;
+mod finder;
 mod flight;
 mod hdwrr;
 mod lane;
@@ -40,9 +41,10 @@ use bytes::Bytes;
 pub use crate::count::Drop as DropReason;
 pub use classes::ClassConfig;
 pub use credit::CreditWindow;
+pub use finder::{Congestion, EdgeSample, FINDER_TICK_MS, Finder, LineSample, PathTick};
 pub use flight::Flight;
 pub use hdwrr::{Hdwrr, HdwrrConfig, Slice};
-pub use line::{Direction, LaneCredit, Line, Weights};
+pub use line::{Direction, LaneCredit, Line, Weights, wire_bytes};
 pub use overload::Overload;
 pub use session::{ControlOverflow, SessionLanes};
 pub use urgent::{AckedFlow, CumulativeAck, Placement};

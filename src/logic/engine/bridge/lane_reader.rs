@@ -253,6 +253,9 @@ impl LaneReader {
                 SliceEvent::Probe { id } if arrivals.probes.len() < PATH_RESPONSES_MAX => arrivals.probes.push(id),
                 SliceEvent::Probe { .. } => {}
                 SliceEvent::Data { lane, bytes } => {
+                    if self.incoming.shared.lines.is_searching() {
+                        self.count_for_search(lane, bytes.len());
+                    }
                     self.give_turn(lane, bytes, now, arrivals)?;
                     // Counted by slice, so that the result does not depend on the chunks.
                     if let Some(state) = self.lanes.get(&lane)
@@ -265,6 +268,14 @@ impl LaneReader {
             }
         }
         Ok(())
+    }
+
+    fn count_for_search(&self, lane: u32, bytes: usize) {
+        if let Some(tenant) = self.lanes.get(&lane).and_then(|state| state.tenant.as_ref())
+            && let Some(link) = self.incoming.shared.link(self.incoming.edge.key())
+        {
+            link.count_arrived(tenant.key(), bytes);
+        }
     }
 
     /// Returns true if a lane needs another turn for data that has arrived.

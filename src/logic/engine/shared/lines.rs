@@ -1,4 +1,5 @@
-//! Connects the edges of a broker to its *line*, the link of a stated rate that they share.
+//! Connects the edges of a broker to its *line*, the link that they share. The plan states its rate, or a
+//! [`LineSearch`] finds it.
 //!
 //! Each direction has one [`Line`] scheduler. The lanes of this broker request credit on the uplink. The lanes of its
 //! peers request credit on the downlink, with frames on the control streams. One task for each direction issues the
@@ -6,7 +7,8 @@
 //!
 //! A task may lock a line while it holds an edge, but never an edge while it holds a line.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use glocal_core::keys::TenantKey;
@@ -19,12 +21,31 @@ use glocal_core::time::Time;
 use super::Shared;
 use super::link::meter::Meter;
 
+mod search;
+
+pub use search::LineSearch;
+
 /// Maximum number of grants that are issued while a line's lock is held.
 const GRANTS_PER_LOCK_MAX: usize = 256;
 
 /// Both directions of a broker's line.
 #[derive(Debug)]
-pub struct Lines([Inbox<MeteredLine>; 2]);
+pub struct Lines {
+    directions: [Inbox<MeteredLine>; 2],
+    congested: Inbox<CongestedEdges>,
+    is_searching: AtomicBool,
+}
+
+/// Congested edges by direction.
+#[derive(Debug, Default)]
+struct CongestedEdges([BTreeSet<EdgeKey>; 2]);
+
+impl Lanes for CongestedEdges {
+    /// One edge alone shares no line, so it needs no search.
+    fn is_empty(&self) -> bool {
+        self.0.iter().all(|edges| edges.len() < 2)
+    }
+}
 
 #[derive(Debug, Default)]
 struct MeteredLine {
@@ -33,6 +54,10 @@ struct MeteredLine {
     granted: Meter,
     /// Bytes on the wire. A meter counts by tenant, so all are counted under the key [`ALL_TENANTS`].
     wire: Meter,
+    /// Capacity that the search has found, in bytes per second with packet headers.
+    found_rate: Option<u64>,
+    /// See [`Lines::is_unfair`].
+    is_unfair: bool,
 }
 
 /// Arbitrary key under which the wire meter counts all traffic.
@@ -47,8 +72,10 @@ impl Lanes for MeteredLine {
 /// Recent load of one direction of a line.
 #[derive(Clone, Debug)]
 pub struct LineLoad {
-    /// Stated rate in bytes per second.
+    /// Rate in bytes per second, with packet headers.
     pub rate: u64,
+    /// True if the search has found the rate. Otherwise the plan states it.
+    pub is_found: bool,
     /// Rate of all packets with their headers, in bytes per second.
     pub wire_bytes_per_s: u64,
     /// Granted bytes per second, with packet headers, of each tenant that has had a recent grant.
@@ -57,25 +84,59 @@ pub struct LineLoad {
 
 impl Default for Lines {
     fn default() -> Self {
-        Self(Direction::ALL.map(|_| Inbox::new(MeteredLine::default())))
+        Self {
+            directions: Direction::ALL.map(|_| Inbox::new(MeteredLine::default())),
+            congested: Inbox::new(CongestedEdges::default()),
+            is_searching: AtomicBool::new(false),
+        }
     }
 }
 
 impl Lines {
-    /// Sets the rate of a direction in bytes per second. Without a rate, all requests are granted at once.
+    /// Sets the stated rate of a direction in bytes per second.
     pub fn set_rate(&self, direction: Direction, bytes_per_s: Option<u64>, now: Time) {
         self.inbox(direction).with(|state| state.line.set_rate(bytes_per_s, now));
     }
 
-    /// Returns the load of a direction, or `None` if it has no stated rate.
+    /// Returns the load of a direction, or `None` if its rate is unknown.
     pub fn load(&self, direction: Direction) -> Option<LineLoad> {
         self.inbox(direction).with(|state| {
-            let rate = state.line.rate()?;
+            let rate = state.found_rate.into_iter().chain(state.line.rate()).min()?;
+            let is_found = Some(rate) != state.line.rate();
             let wire_bytes_per_s = state.wire.loads(|_| true).values().map(|load| load.bytes_per_s).sum();
             let loads = state.granted.loads(|_| true).into_iter();
             let tenants = loads.map(|(tenant, load)| (tenant, load.bytes_per_s)).collect();
-            Some(LineLoad { rate, wire_bytes_per_s, tenants })
+            Some(LineLoad { rate, is_found, wire_bytes_per_s, tenants })
         })
+    }
+
+    /// Returns true if several trials in a row have left a tenant with too little of the uplink.
+    pub fn is_unfair(&self) -> bool {
+        self.inbox(Direction::Uplink).with(|state| state.is_unfair)
+    }
+
+    /// Waits until several edges are congested. Only the task of the [`LineSearch`] may wait.
+    pub fn poll_congestion(&self, cx: &Context<'_>) -> Poll<()> {
+        self.congested.poll_until(cx, |edges| !edges.is_empty())
+    }
+
+    /// Returns true while the search needs each tenant's arriving bytes.
+    #[inline]
+    pub(crate) fn is_searching(&self) -> bool {
+        self.is_searching.load(Ordering::Relaxed)
+    }
+
+    /// Sets the directions in which an edge is congested.
+    pub(crate) fn set_congested(&self, edge: EdgeKey, is_congested: [bool; 2]) {
+        self.congested.push_batch(|CongestedEdges(directions)| {
+            for (edges, is_congested) in directions.iter_mut().zip(is_congested) {
+                if is_congested {
+                    edges.insert(edge)
+                } else {
+                    edges.remove(&edge)
+                };
+            }
+        });
     }
 
     /// Waits until a direction has requests. Only one task may wait for each direction.
@@ -97,21 +158,22 @@ impl Lines {
 
     /// Discards the requests of an edge whose bridge has closed.
     pub(crate) fn forget_edge(&self, edge: EdgeKey) {
-        for line in &self.0 {
+        self.set_congested(edge, [false; 2]);
+        for line in &self.directions {
             line.with(|state| state.line.forget_edge(edge));
         }
     }
 
     /// See [`Line::forgive_debts`].
     pub(crate) fn forgive_debts(&self) {
-        for line in &self.0 {
+        for line in &self.directions {
             line.with(|state| state.line.forgive_debts());
         }
     }
 
     /// Samples the rates. Must be called about once a second.
     pub(crate) fn sample(&self, now: Time) {
-        for line in &self.0 {
+        for line in &self.directions {
             line.with(|state| {
                 state.granted.sample(now);
                 state.wire.sample(now);
@@ -120,7 +182,7 @@ impl Lines {
     }
 
     const fn inbox(&self, direction: Direction) -> &Inbox<MeteredLine> {
-        direction.of(&self.0)
+        direction.of(&self.directions)
     }
 }
 

@@ -16,7 +16,7 @@ use glocal_core::mesh::edge::Edge;
 use glocal_core::mesh::routes::{BrokerIndex, Brokers};
 use glocal_core::name::Class;
 use glocal_core::queue::inbox::{Inbox, Lanes};
-use glocal_core::queue::sched::{DropRecord, Drops, Hdwrr, HdwrrConfig, Placement, Pushed, QueuedFrame};
+use glocal_core::queue::sched::{Direction, DropRecord, Drops, Hdwrr, HdwrrConfig, Placement, Pushed, QueuedFrame};
 use glocal_core::tenant::{Tenant, Tenants};
 use glocal_core::time::Time;
 use glocal_wire::control::{AnnounceBroker, ForgetHandles};
@@ -31,12 +31,14 @@ use crate::shared::link_state::Outbox;
 mod credit;
 pub(super) mod meter;
 mod saturation;
+mod search;
 
 use credit::EdgeLines;
 pub use credit::{CreditFrames, LineRates, WireReport};
 use meter::Meter;
 pub use meter::TenantLoad;
 use saturation::Saturation;
+use search::EdgeSearch;
 
 /// One edge with its outgoing queues.
 #[derive(Debug)]
@@ -206,6 +208,7 @@ pub struct EdgeLanes {
     tenant_bytes_per_s: Option<u64>,
     saturation: Saturation,
     lines: EdgeLines,
+    search: EdgeSearch,
     /// Tenant of the last slice with a message.
     last_served: Option<TenantKey>,
 }
@@ -232,6 +235,7 @@ impl EdgeLanes {
             tenant_bytes_per_s: None,
             saturation: Saturation::default(),
             lines: EdgeLines::default(),
+            search: EdgeSearch::default(),
             last_served: None,
         }
     }
@@ -411,6 +415,7 @@ impl EdgeLanes {
     /// Takes the next slice; see [`Hdwrr::next_slice`].
     pub fn next_slice(&mut self, now: Time, out: &mut Vec<bytes::Bytes>) -> Option<glocal_core::queue::sched::Slice> {
         let slice = self.sched.next_slice(now, out, &mut self.drops)?;
+        self.search.count(Direction::Uplink, slice.tenant, slice.bytes);
         if slice.message_bytes > 0 {
             self.meter.count_sent(slice.tenant, slice.message_bytes as u64, slice.messages);
             self.last_served = Some(slice.tenant);

@@ -97,8 +97,6 @@ pub struct ConnectionState {
     pub under_tenant: bool,
     /// Smoothed round-trip time, in microseconds.
     pub rtt_micros: u64,
-    /// True while heavy loss keeps the send window below its ordinary size.
-    pub is_window_capped: bool,
     /// Number of times that a tenant's connection came up since the bridge is up.
     pub ups: u64,
 }

@@ -1,4 +1,4 @@
-//! Metrics of the line that this broker's edges share. A series exists only for a direction with a stated rate.
+//! Metrics of the line that this broker's edges share. A series exists only for a direction with a known rate.
 
 use std::fmt;
 
@@ -23,7 +23,13 @@ pub(super) fn encode(context: &Context, e: &mut DescriptorEncoder<'_>) -> fmt::R
         }
         samples
     };
-    gauges(e, "line_rate_bits_per_second", "Stated rate of the line", of_lines(|line| line.rate_bits_per_s))?;
+    gauges(e, "line_rate_bits_per_second", "Stated or found rate of the line", of_lines(|line| line.rate_bits_per_s))?;
+    gauges(
+        e,
+        "line_found",
+        "1 if the broker has found the line's rate by itself",
+        of_lines(|line| line.is_found.into()),
+    )?;
     let used = of_lines(|line| line.used_bits_per_s.unwrap_or(0));
     gauges(e, "line_used_bits_per_second", "Recent rate of all packets on the line", used)?;
     let guaranteed = of_shares(|share| share.guaranteed_bits_per_s);

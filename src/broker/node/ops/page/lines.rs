@@ -10,6 +10,7 @@ use crate::ops::reports::lines;
 struct Row {
     direction: String,
     rate_bits_per_s: u64,
+    is_found: bool,
     used_bits_per_s: Option<u64>,
     share: LineShare,
 }
@@ -19,6 +20,7 @@ pub(super) fn table(context: &Context, query: &Query) -> Result<Option<Value>, S
     let columns: &[Column<Row>] = &[
         ("direction", |row| Cell::text(&row.direction)),
         ("limit", |row| Cell::count(row.rate_bits_per_s)),
+        ("source", |row| Cell::text(if row.is_found { "found" } else { "stated" })),
         ("used", |row| Cell::count_if_known(row.used_bits_per_s)),
         ("tenant", |row| Cell::text(&row.share.tenant)),
         ("weight", |row| Cell::count(row.share.weight.into())),
@@ -31,6 +33,7 @@ pub(super) fn table(context: &Context, query: &Query) -> Result<Option<Value>, S
         rows.extend(line.shares.into_iter().map(|share| Row {
             direction: line.direction.clone(),
             rate_bits_per_s: line.rate_bits_per_s,
+            is_found: line.is_found,
             used_bits_per_s: line.used_bits_per_s,
             share,
         }));

@@ -114,6 +114,8 @@ pub(crate) struct Mesh {
     pub(crate) bridge_port: u16,
     pub(crate) own_edges: Vec<OwnEdge>,
     pub(crate) has_metered_edge: bool,
+    /// True if several trials of a line have left a tenant with too little of this broker's uplink.
+    pub(crate) is_uplink_unfair: bool,
     pub(crate) slow_paths: Vec<SlowPath>,
     /// Edges between other brokers that are down, although both brokers are reachable.
     pub(crate) far_edges: Vec<KnownEdge>,
@@ -183,16 +185,12 @@ pub(crate) struct OwnEdge {
     pub(crate) filled_by: Option<(String, u64)>,
     /// Recent rate of the messages that this broker sends on a full edge, in bytes per second.
     pub(crate) sent_bytes_per_s: u64,
-    /// True if heavy loss keeps a send window below its ordinary size.
-    pub(crate) is_window_capped: bool,
+    /// True if the edge is congested, and its path loses many packets.
+    pub(crate) is_overrun: bool,
     /// True if the edge is dedicated and has no stated rate, so that its tenants' weights have no effect.
     pub(crate) ignores_weights: bool,
-    /// True if the plan states this broker's uplink or the peer's downlink, or says that the edge has its own line.
-    pub(crate) has_known_line: bool,
     /// Stated lines through which this broker sends on the edge, such as `the uplink of hq/broker (1 Mbit/s)`.
     pub(crate) lines: Vec<String>,
-    /// True if the edge sends about as much as its own rate allows.
-    pub(crate) is_at_own_rate: bool,
 }
 
 #[derive(Debug, Default)]

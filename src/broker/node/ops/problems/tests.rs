@@ -359,27 +359,23 @@ fn a_metered_route_gets_advice_on_its_metric_only_if_that_is_low() {
 }
 
 #[test]
-fn full_edges_without_a_stated_line_name_its_settings() {
+fn a_line_whose_shares_stay_wrong_names_its_setting() {
     let full = |name: &str| OwnEdge {
         name: name.into(),
         filled_by: Some(("acme".into(), 20_000)),
         sent_bytes_per_s: 50_000,
+        is_overrun: true,
         ..OwnEdge::default()
     };
-    let cause_with = |edges: Vec<OwnEdge>| {
+    let cause_with = |edges: Vec<OwnEdge>, is_uplink_unfair| {
         let mut facts = running(ControllerRelation::Alone);
-        facts.mesh.own_edges = edges;
+        (facts.mesh.own_edges, facts.mesh.is_uplink_unfair) = (edges, is_uplink_unfair);
         lines::find(&facts).map(|problem| problem.cause)
     };
-    let cause = cause_with(vec![full("a"), full("b")]).unwrap();
-    assert!(
-        cause.contains("uplink_rate and downlink_rate") && cause.contains("800 kbit/s in total on a, b"),
-        "{cause}"
-    );
-    assert_eq!(cause_with(vec![full("a"), OwnEdge { has_known_line: true, ..full("b") }]), None);
-    assert_eq!(cause_with(vec![full("a"), OwnEdge { is_at_own_rate: true, ..full("b") }]), None);
-    assert!(cause_with(vec![OwnEdge { is_window_capped: true, ..full("a") }]).is_some());
-    assert_eq!(cause_with(vec![OwnEdge { is_window_capped: true, ..OwnEdge::default() }]), None, "it is idle again");
+    let cause = cause_with(vec![full("a"), full("b")], true).unwrap();
+    assert!(cause.contains("uplink_rate") && cause.contains("800 kbit/s in total on a, b"), "{cause}");
+    assert_eq!(cause_with(vec![full("a"), full("b")], false), None, "the search goes on");
+    assert_eq!(cause_with(vec![full("a"), OwnEdge { is_overrun: false, ..full("b") }], true), None, "separate links");
 }
 
 #[test]

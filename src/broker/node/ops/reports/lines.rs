@@ -10,11 +10,14 @@ use glocal_protocol::edges::{Line, LineShare};
 use super::shares::IDLE_TENANTS_MAX;
 use crate::context::Context;
 
-/// Returns the report of each direction that has a stated rate. With `only`, it reveals nothing about other tenants.
+/// Returns the report of each direction whose rate is stated or found. With `only`, it reveals nothing about other tenants.
 pub(in crate::ops) fn lines(context: &Context, only: Option<TenantKey>) -> Vec<Line> {
     let mut lines = Vec::new();
     for direction in Direction::ALL {
-        if let Some(load) = context.shared.lines.load(direction) {
+        // A found rate, and the edges on it, would reveal the traffic of other tenants.
+        if let Some(load) = context.shared.lines.load(direction)
+            && (only.is_none() || !load.is_found)
+        {
             lines.push(line(context, direction, &load, only));
         }
     }
@@ -25,8 +28,7 @@ fn line(context: &Context, direction: Direction, load: &LineLoad, only: Option<T
     let mut edges = Vec::new();
     let mut carried = BTreeSet::new();
     for link in context.shared.links().iter().filter(|link| !link.edge().is_retired()) {
-        let rates = link.inbox().with(|lanes| lanes.line_rates());
-        if direction.of(&[rates.uplink, rates.downlink]).is_none() {
+        if !link.inbox().with(|lanes| lanes.is_on_line(direction)) {
             continue;
         }
         let edge = link.edge();
@@ -37,6 +39,7 @@ fn line(context: &Context, direction: Direction, load: &LineLoad, only: Option<T
     Line {
         direction: direction.as_str().to_owned(),
         rate_bits_per_s: 8 * load.rate,
+        is_found: load.is_found,
         used_bits_per_s: if only.is_none() { Some(8 * load.wire_bytes_per_s) } else { None },
         edges,
         ignored_by: Vec::new(),

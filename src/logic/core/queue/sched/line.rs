@@ -1,4 +1,5 @@
-//! Shares one direction of a *line*, a link of a stated rate that several edges of a broker use together.
+//! Shares one direction of a *line*, a link that several edges of a broker use together. Its rate is stated, or
+//! [found](super::Finder).
 //!
 //! The line holds no messages. Each lane requests credit for its backlog, and the line grants the requests at its rate.
 //! The order is hierarchical deficit-weighted round robin, as on an edge, with a third level: first the tenant by its
@@ -13,6 +14,7 @@ use hashbrown::HashMap;
 use smallvec::SmallVec;
 
 use super::class_round::ClassRound;
+use super::finder::LineSample;
 use super::round::{Round, round_weight_of};
 use super::shaper::{Shaper, bytes_in_micros};
 use crate::keys::TenantKey;
@@ -107,8 +109,12 @@ pub struct Weights {
 /// Scheduler of one direction of a line.
 #[derive(Debug, Default)]
 pub struct Line {
-    /// `None` if the line has no stated rate. Requests are then granted at once.
+    /// Limit of the stated rate. Without any limit, requests are granted at once.
     shaper: Option<Shaper>,
+    /// Limit of the found rate. It counts only the bytes of frames.
+    found: Option<TokenBucket>,
+    /// Bytes of frames that were granted since the last [`Self::take_sample`].
+    granted_bytes: u64,
     round: Round<TenantKey>,
     /// Members of `round`.
     tenants: HashMap<TenantKey, Requests>,
@@ -135,6 +141,25 @@ impl Line {
     pub fn set_rate(&mut self, bytes_per_s: Option<u64>, now: Time) {
         if bytes_per_s != self.rate() {
             self.shaper = bytes_per_s.map(|rate| Shaper::new(TokenBucket::new(rate, burst_bytes(rate) as u64, now)));
+        }
+    }
+
+    /// Sets the found rate in bytes of frames per second. A change adds no burst.
+    pub fn set_found_rate(&mut self, bytes_per_s: Option<u64>, now: Time) {
+        match (&mut self.found, bytes_per_s) {
+            (Some(bucket), Some(rate)) => bucket.set(rate, burst_bytes(rate) as u64, now),
+            (found, rate) => *found = rate.map(|rate| TokenBucket::new(rate, burst_bytes(rate) as u64, now)),
+        }
+    }
+
+    /// Returns the state for the finder, with the grants since the last call.
+    pub fn take_sample(&mut self) -> LineSample {
+        let granted_bytes = std::mem::take(&mut self.granted_bytes);
+        LineSample {
+            granted_bytes,
+            has_requests: !self.is_empty(),
+            stated_rate: self.rate(),
+            is_reverse_probing: false,
         }
     }
 
@@ -187,11 +212,9 @@ impl Line {
         if self.wanted.is_empty() {
             return None;
         }
-        let wait_micros = match &mut self.shaper {
-            Some(shaper) => shaper.wait_micros(1, now),
-            None => 0,
-        };
-        Some(now.plus_micros(wait_micros))
+        let stated_micros = self.shaper.as_mut().map_or(0, |shaper| shaper.wait_micros(1, now));
+        let found_micros = self.found.as_mut().map_or(0, |bucket| bucket.wait_micros(1, now));
+        Some(now.plus_micros(stated_micros.max(found_micros)))
     }
 
     /// Returns the next grant with its edge, or `None` until [`Self::ready_at`].
@@ -201,7 +224,8 @@ impl Line {
         }
 
         // The three levels choose in order: the tenant, its class, and the edge.
-        let quantum = self.rate().map_or(WANTED_BYTES_MAX, quantum_bytes);
+        let rate = self.found.as_ref().map(TokenBucket::rate).or(self.rate());
+        let quantum = rate.map_or(WANTED_BYTES_MAX, quantum_bytes);
         let tenant = self.next_tenant(wire_bytes(quantum), &weights_of)?;
         let requests = self.tenants.get_mut(&tenant)?;
         let class_weights = weights_of(tenant).classes;
@@ -228,6 +252,10 @@ impl Line {
         if let Some(shaper) = &mut self.shaper {
             shaper.charge(cost, now);
         }
+        if let Some(bucket) = &mut self.found {
+            bucket.charge(bytes as u64, now);
+        }
+        self.granted_bytes = self.granted_bytes.saturating_add(bytes as u64);
         self.end_round_if_empty();
         Some((edge, LaneCredit { tenant, class, bytes }))
     }
@@ -277,6 +305,6 @@ pub(super) fn burst_bytes(bytes_per_s: u64) -> usize {
 }
 
 /// Returns the size of granted data together with the headers of their packets.
-const fn wire_bytes(bytes: usize) -> usize {
+pub const fn wire_bytes(bytes: usize) -> usize {
     bytes + bytes.div_ceil(PACKET_DATA_BYTES) * PACKET_OVERHEAD_BYTES
 }

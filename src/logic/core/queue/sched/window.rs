@@ -97,6 +97,8 @@ pub struct SendWindow {
     cap: Cap,
     /// Time that acknowledgements may lose on a much slower return path, in microseconds.
     return_micros: u64,
+    /// True while a found line limits the queue.
+    is_on_found_line: bool,
     backoff: Option<Backoff>,
     /// Usual delay beyond the least round trip that a smaller window does not shorten, in microseconds.
     foreign_micros: u64,
@@ -150,6 +152,15 @@ impl SendWindow {
         self.return_micros = micros;
     }
 
+    /// Notes whether the edge takes credit from a [found line](super::Finder). That line keeps the buffer from
+    /// overflowing, so the window needs no cap. Its probes for more must not shrink the window of a heavy tenant.
+    pub const fn set_found_line(&mut self, is_on_line: bool) {
+        self.is_on_found_line = is_on_line;
+        if is_on_line {
+            self.cap.lift();
+        }
+    }
+
     /// Returns the number of bytes that may be in flight.
     pub fn window(&self) -> u64 {
         match self.cap.bytes() {
@@ -157,11 +168,6 @@ impl SendWindow {
             Some(cap) => cap.max(self.packet_bytes + self.packet_bytes / 2).min(self.uncapped_bytes()),
             None => self.uncapped_bytes(),
         }
-    }
-
-    /// Returns true while heavy loss keeps the window below its ordinary size.
-    pub const fn is_capped(&self) -> bool {
-        self.cap.bytes().is_some()
     }
 
     /// Returns the time that the writer must pause after a full packet, in microseconds. It is usually zero.
@@ -392,12 +398,18 @@ impl SendWindow {
 
     /// Returns the round trip without a queue of the sender's own.
     fn path_micros(&self) -> u64 {
-        self.least_rtt_micros().saturating_add(self.foreign_micros).saturating_add(self.return_micros)
+        self.least_rtt_micros().saturating_add(self.foreign_micros).saturating_add(self.tolerated_micros())
     }
 
     /// Returns by how much the mean round trip of a round exceeds the least one.
     fn mean_delay_micros(&self, round: &RoundSample) -> u64 {
-        round.mean_rtt_micros().saturating_sub(self.least_rtt_micros()).saturating_sub(self.return_micros)
+        round.mean_rtt_micros().saturating_sub(self.least_rtt_micros()).saturating_sub(self.tolerated_micros())
+    }
+
+    /// Returns the delay that a slow return path and the probes of a found line may add.
+    fn tolerated_micros(&self) -> u64 {
+        let probe_micros = if self.is_on_found_line { LONG_QUEUE_MICROS_MIN + self.least_rtt_micros() / 4 } else { 0 };
+        self.return_micros.saturating_add(probe_micros)
     }
 
     fn least_bytes(&self) -> u64 {

@@ -22,6 +22,7 @@ use crate::message::{Message, TargetGroups};
 use crate::testing::{Got, NOW, Node, arrive, principal, subscribe};
 
 mod metered;
+mod search;
 
 const TENANTS: [&str; 2] = ["tenantA", "private"];
 

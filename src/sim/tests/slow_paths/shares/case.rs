@@ -118,9 +118,10 @@ impl Case {
                     uplink: stated(node, Direction::Uplink),
                     downlink: stated(node, Direction::Downlink),
                     peer_downlink: stated(first + second - node, Direction::Downlink),
+                    has_own_line: false,
                 };
                 link.inbox().with(|lanes| lanes.set_line_rates(rates));
-                let report = WireReport { sent_bytes: 0, received_bytes: 0, rtt_micros: round_trip_micros };
+                let report = WireReport { rtt_micros: round_trip_micros, ..WireReport::default() };
                 link.report(report, &broker.shared, world.now);
             }
         }

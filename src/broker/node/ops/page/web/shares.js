@@ -24,6 +24,7 @@ const LINE_COLUMNS = [
   { key: "guaranteed", title: "Guaranteed", number: bitsPerSecond },
   { key: "achieved", title: "Achieved", number: bitsPerSecond },
   { key: "limit", title: "Line's rate", number: bitsPerSecond },
+  { key: "source", title: "Rate is" },
   { key: "used", title: "Line's use", number: bitsPerSecond },
 ].map((column) => ({ ...column, isFixed: true }));
 

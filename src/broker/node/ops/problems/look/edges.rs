@@ -22,6 +22,7 @@ pub(super) fn mesh(view: &View<'_>, edges: &[KnownEdge]) -> Mesh {
         bridge_port: context.bridges.endpoint.local_addr().map_or(0, |address| address.port()),
         own_edges,
         has_metered_edge: context.edges.list().iter().any(|status| status.edge().is_metered()),
+        is_uplink_unfair: context.shared.lines.is_unfair(),
         slow_paths: super::paths::slow(view, edges),
         far_edges: edges.iter().filter(|edge| edge.cost.is_none()).filter(is_far).cloned().collect(),
         lost: lost(&node, edges),
@@ -50,6 +51,7 @@ fn own_edge(view: &View<'_>, status: &EdgeStatus) -> OwnEdge {
     let StatedPath { own, peer } = configured.map(|edge| edge.path).unwrap_or_default();
     let filled_by = filled_by(view, status);
     let link = if status.edge().is_up() { view.context.shared.link(status.edge().key()) } else { None };
+    let is_overrun = link.as_ref().is_some_and(|link| link.inbox().with(|lanes| lanes.is_overrun()));
     let mut sent_bytes_per_s = 0;
     if filled_by.is_some()
         && let Some(link) = link
@@ -62,18 +64,14 @@ fn own_edge(view: &View<'_>, status: &EdgeStatus) -> OwnEdge {
     let describe = |(direction, broker, rate)| format!("the {direction} of {broker} ({})", BitRate(rate));
     OwnEdge {
         lines: uplink.into_iter().chain(downlink).map(describe).collect(),
-        // Two thirds of the rate count as all of it, because headers and acknowledgements take the rest.
-        is_at_own_rate: own.rate_bits_per_s.is_some_and(|rate| 8 * sent_bytes_per_s >= rate / 3 * 2),
         name: status.edge().name().to_string(),
         peer: status.edge().peer().to_string(),
         outage: outage(view, status.state()),
         failed: failed_connections(view, status),
         filled_by,
         sent_bytes_per_s,
-        is_window_capped: status.state().is_window_capped,
+        is_overrun,
         ignores_weights: configured.is_some_and(EdgeConfig::ignores_weights),
-        has_known_line: own.line.uplink_bits_per_s.or(peer.line.downlink_bits_per_s).is_some()
-            || configured.is_some_and(|edge| edge.has_own_line),
     }
 }
 

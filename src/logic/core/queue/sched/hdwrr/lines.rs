@@ -25,6 +25,12 @@ impl Hdwrr {
         self.credits.take_requests()
     }
 
+    /// Returns the tenants whose frames wait for the path or a line, and not for the tenant's own cap, in any order.
+    pub fn waiting_for_path(&self) -> impl Iterator<Item = TenantKey> {
+        let waiting = self.flows.iter().filter(|(_, flow)| flow.bytes > 0 && flow.throttled_until.is_none());
+        waiting.map(|(tenant, _)| tenant.own())
+    }
+
     /// Forgets all credit and requests after the loss of the bridge. The lanes must be empty.
     pub fn forget_credit(&mut self) {
         self.credits.clear();

@@ -7,6 +7,7 @@ use crate::queue::sched::{Delivered, SendWindow};
 use crate::time::Time;
 
 mod bad_links;
+mod found_line;
 mod link;
 mod real_lines;
 

@@ -49,6 +49,12 @@ impl Cap {
         self.bytes
     }
 
+    /// Removes the cap, and forgets the losses that have set it.
+    pub(super) const fn lift(&mut self) {
+        self.bytes = None;
+        self.losses = 0;
+    }
+
     /// Returns the pause after each full packet, in microseconds. It is zero unless the cap is below one packet.
     pub(super) fn pause_micros(&self, packet_bytes: u64) -> u64 {
         match self.bytes {

@@ -8,11 +8,11 @@ use std::ops::Range;
 
 use super::super::Random;
 use crate::limits::LOSS_ROUND_TRIP_EIGHTHS;
-use crate::queue::sched::{Delivered, SendWindow};
+use crate::queue::sched::{Delivered, PathTick, SendWindow};
 use crate::time::Time;
 
-const PACKET: u64 = 1_450;
-const STEP_MICROS: u64 = 250;
+pub(super) const PACKET: u64 = 1_450;
+pub(super) const STEP_MICROS: u64 = 250;
 const PROBE_MICROS: u64 = 1_000_000;
 /// Time of the rate that a policer lets pass at once.
 const POLICER_BURST_MICROS: u64 = 30_000;
@@ -50,11 +50,11 @@ impl Sender {
         }
     }
 
-    fn on_packet(&mut self, packet: &Packet, now: u64) {
+    fn on_packet(&mut self, packet: &Packet, limited: bool, now: u64) {
         match self {
             Self::Bridge(window) if packet.is_lost => window.on_lost(PACKET),
             Self::Bridge(window) => {
-                let delivered = Delivered { bytes: PACKET, rtt_micros: now - packet.sent, limited: false };
+                let delivered = Delivered { bytes: PACKET, rtt_micros: now - packet.sent, limited };
                 window.on_delivered(delivered, Time(now));
             }
             Self::Cubic { window, peak, lost_at } if packet.is_lost => {
@@ -85,8 +85,14 @@ struct Packet {
     is_late: bool,
 }
 
-struct Flow {
-    sender: Sender,
+pub(super) struct Flow {
+    pub(super) sender: Sender,
+    /// Bytes that a line has granted, or `None` if the flow needs no credit.
+    pub(super) credit_bytes: Option<u64>,
+    /// True if the flow has lacked credit since its last acknowledgement.
+    is_limited: bool,
+    /// Traffic since it was last taken.
+    pub(super) traffic: PathTick,
     /// Packets in flight, in the order of [`Packet::known`].
     packets: VecDeque<Packet>,
     /// Packets that a later one has overtaken, in the order of sending.
@@ -101,9 +107,22 @@ struct Flow {
 
 impl Flow {
     fn deliver(&mut self, packet: &Packet, now: u64) -> u64 {
-        self.sender.on_packet(packet, now);
+        self.sender.on_packet(packet, std::mem::take(&mut self.is_limited), now);
         self.acknowledged = now;
+        self.traffic.delivered_bytes[0] += PACKET.cast_signed();
+        self.traffic.fastest_micros = self.traffic.fastest_micros.into_iter().chain([now - packet.sent]).min();
         PACKET
+    }
+
+    /// Takes the credit for a packet. Returns false if there is too little.
+    fn spend(&mut self) -> bool {
+        let Some(bytes) = &mut self.credit_bytes else { return true };
+        let Some(left) = bytes.checked_sub(PACKET) else {
+            self.is_limited = true;
+            return false;
+        };
+        *bytes = left;
+        true
     }
 
     fn in_flight_bytes(&self) -> u64 {
@@ -132,7 +151,7 @@ pub(super) struct Link {
     free_at: u64,
     /// The host's next pause.
     pause: Range<u64>,
-    flows: Vec<Flow>,
+    pub(super) flows: Vec<Flow>,
     random: Random,
 }
 
@@ -177,6 +196,9 @@ impl Link {
         let (packets, missing) = Default::default();
         self.flows.push(Flow {
             sender,
+            credit_bytes: None,
+            is_limited: false,
+            traffic: PathTick::default(),
             packets,
             missing,
             rtt_micros: self.rtt_micros,
@@ -247,6 +269,18 @@ impl Link {
         }
     }
 
+    /// Lets [`STEP_MICROS`] pass, without any statistics.
+    pub(super) fn step(&mut self) {
+        self.now += STEP_MICROS;
+        if self.is_host_paused() {
+            return;
+        }
+        for place in 0..self.flows.len() {
+            self.acknowledge(place);
+            self.send(place, &mut Vec::new());
+        }
+    }
+
     fn is_host_paused(&mut self) -> bool {
         if self.host_pause_micros > 0 && self.now >= self.pause.end {
             let begins = self.now + self.host_run_micros;
@@ -278,7 +312,10 @@ impl Link {
         while let Some(packet) =
             flow.missing.pop_front_if(|packet| self.now - packet.sent >= flow.rtt_micros * eighths / 8)
         {
-            flow.sender.on_packet(&Packet { is_lost: true, ..packet }, self.now);
+            flow.sender.on_packet(&Packet { is_lost: true, ..packet }, false, self.now);
+            flow.traffic.lost_packets += 1;
+            // A retransmission needs no credit.
+            flow.credit_bytes = flow.credit_bytes.map(|bytes| bytes + PACKET);
         }
         bytes
     }
@@ -286,7 +323,8 @@ impl Link {
     /// Sends what the window allows. `waits` gets each packet's time in the buffer, or `None` if it was dropped.
     fn send(&mut self, place: usize, waits: &mut Vec<Option<u64>>) {
         let flow = &mut self.flows[place];
-        while flow.paced <= self.now && flow.in_flight_bytes() + PACKET <= flow.sender.window() {
+        while flow.paced <= self.now && flow.in_flight_bytes() + PACKET <= flow.sender.window() && flow.spend() {
+            flow.traffic.sent_packets += 1;
             let gap = PACKET * self.rtt_micros * 2 / 3 / flow.sender.window();
             flow.paced = flow.paced.max(self.now.saturating_sub(4 * gap)) + gap;
             // Without acknowledgements, QUIC declares nothing lost, and only sends pairs of probes with a growing
