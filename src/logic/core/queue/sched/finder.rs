@@ -5,7 +5,8 @@
 //! then moves from the router into the lanes, where weights apply. The line stays only while that helps the tenant.
 //! Meanwhile its rate follows a [`Curve`](curve::Curve), which probes for more and falls when a queue grows.
 //!
-//! Edges with separate links gain nothing, so their trials fail, and the pauses between trials grow.
+//! Edges with separate links gain nothing, so their trials fail, and the pauses between trials grow. [`Doubt`]
+//! limits the harm of a peer that feigns a gain.
 //!
 //! A broker that is short of processor time would see its own delays as a queue, and cut the rate again and again. So
 //! the finder ignores what it measures after a late tick. If that lasts, it ends the trial, because granting credit
@@ -21,11 +22,13 @@ use crate::time::Time;
 
 mod congestion;
 mod curve;
+mod doubt;
 mod period;
 mod trial;
 
 pub use congestion::{Congestion, PathTick};
 use curve::Tick;
+use doubt::Doubt;
 use period::Period;
 use trial::{Trial, Verdict};
 
@@ -40,8 +43,12 @@ const BLIND_MS_MAX: u64 = 3_000;
 const PACKET_BYTES: f64 = 1_400.0;
 /// Longest round trip that counts. A peer that delays its acknowledgements must not stop the search.
 const RTT_SECONDS_MAX: f64 = 1.0;
+/// Factor by which the latest rate exceeds that of a period while the windows still grow.
+const GROWING_FACTOR: f64 = 1.2;
 /// Pauses after the failures in a row.
 const PAUSES_MS: [u64; 4] = [0, 8_000, 32_000, 64_000];
+/// Number of failures in a row that is no chance.
+const LASTING_FAILURES: usize = 3;
 /// Time after the end of a pause at which the failures are forgotten.
 const FAILURE_MEMORY_MS: u64 = 60_000;
 
@@ -88,6 +95,7 @@ pub struct Finder {
     measured_at: Time,
     period: Period,
     trial: Option<Trial>,
+    doubt: Doubt,
     /// Number of failed trials in a row, and the end of their pause.
     failures: usize,
     retries_at: Time,
@@ -126,9 +134,9 @@ impl Finder {
         self.trial.as_ref().is_some_and(|trial| trial.curve.is_probing() || trial.curve.is_draining)
     }
 
-    /// Returns the number of trials in a row that have not helped a tenant with too little.
-    pub const fn failures(&self) -> usize {
-        self.failures
+    /// Returns true if a tenant keeps getting too little, because the trials fail.
+    pub fn is_failing(&self) -> bool {
+        self.capacity().is_none() && (self.failures >= LASTING_FAILURES || !self.doubt.allows_beginning())
     }
 
     /// Applies a tick. `edges` are the congested ones.
@@ -138,12 +146,15 @@ impl Finder {
         if now > self.retries_at.plus_millis(FAILURE_MEMORY_MS) && self.trial.is_none() {
             self.failures = 0;
         }
+        let tick_seconds = self.ticked_at.replace(now).map_or(0.0, |before| seconds(now.micros_since(before)));
+        self.doubt.tick(self.trial.as_ref().map(|trial| trial.lost_part(edges, tick_seconds)), now);
         if edges.len() < 2 || members.backlogged.is_empty() || is_above_stated {
             (self.ticked_at, self.period, self.trial) = (None, Period::default(), None);
             return;
         }
-        let Some(before) = self.ticked_at.replace(now).filter(|before| *before < now) else { return };
-        let tick_seconds = seconds(now.micros_since(before));
+        if tick_seconds <= 0.0 {
+            return;
+        }
         if tick_seconds > LATE_TICK_SECONDS {
             self.disturbed_until = now.plus_millis(DISTURBED_MS);
         }
@@ -168,7 +179,7 @@ impl Finder {
             self.period.add(&tick, edges, &members.backlogged);
         }
         if let Some(trial) = &mut self.trial
-            && !trial.follow(tick, members.rtt_seconds)
+            && !trial.follow(tick, members.rtt_seconds, &mut self.doubt)
         {
             return self.fail(now);
         }
@@ -191,7 +202,9 @@ impl Finder {
         let Some(trial) = &mut self.trial else {
             // A stated rate that holds requests back is the bottleneck itself.
             let is_stated_right = line.stated_rate.is_some() && period.has_had_requests();
-            if now >= self.retries_at && !is_stated_right {
+            // Windows need many round trips to fill a long path. A trial would stop them at a part of its rate.
+            let is_growing = self.members.values().sum::<f64>() > GROWING_FACTOR * period.rate();
+            if now >= self.retries_at && self.doubt.allows_beginning() && !is_stated_right && !is_growing {
                 self.trial = Trial::begin(&period, weight_of, rtt_seconds);
             }
             return;
@@ -235,6 +248,11 @@ impl Finder {
 /// Returns the lesser of two samples, either of which may be missing.
 fn least(one: Option<f64>, other: Option<f64>) -> Option<f64> {
     one.into_iter().chain(other).reduce(f64::min)
+}
+
+/// Moves an exponential moving average by this part of its distance to a value.
+fn smooth(average: &mut f64, value: f64, part: f64) {
+    *average += (value - *average) * part.min(1.0);
 }
 
 fn seconds(micros: u64) -> f64 {

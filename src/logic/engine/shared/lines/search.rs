@@ -9,9 +9,6 @@ use glocal_core::time::Time;
 use super::weights_of;
 use crate::shared::Shared;
 
-/// Number of failed trials in a row from which the shares count as wrong.
-const UNFAIR_FAILURES: usize = 3;
-
 /// Search for both directions of the line.
 #[derive(Debug, Default)]
 pub struct LineSearch([Finder; 2]);
@@ -41,7 +38,7 @@ impl LineSearch {
             inbox.with(|state| {
                 state.line.set_found_rate(finder.rate(), now);
                 state.found_rate = finder.capacity().map(with_headers);
-                state.is_unfair = is_searching && finder.failures() >= UNFAIR_FAILURES && state.found_rate.is_none();
+                state.is_unfair = is_searching && finder.is_failing();
             });
         }
 

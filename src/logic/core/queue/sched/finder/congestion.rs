@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{EdgeSample, PACKET_BYTES, seconds, whole};
+use super::{EdgeSample, PACKET_BYTES, seconds, smooth, whole};
 use crate::keys::TenantKey;
 use crate::mesh::edge::EdgeKey;
 use crate::queue::sched::Direction;
@@ -148,9 +148,4 @@ impl Congestion {
         }
         rtt_seconds - least
     }
-}
-
-/// Moves an exponential moving average by this part of its distance to a value.
-fn smooth(average: &mut f64, value: f64, part: f64) {
-    *average += (value - *average) * part.min(1.0);
 }

@@ -87,6 +87,15 @@ impl Tick {
     }
 }
 
+/// Reason for a cut.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cut {
+    /// The queue of all members has grown, or none of them needs more credit.
+    Full,
+    /// Less has arrived than was granted. One member alone can cause that.
+    Shortfall,
+}
+
 /// Rate of a found line since its last cut.
 #[derive(Debug)]
 pub(super) struct Curve {
@@ -138,7 +147,7 @@ impl Curve {
     }
 
     /// Applies a tick, and cuts the rate if it exceeds what the line carries or what the members need.
-    pub(super) fn tick(&mut self, tick: Tick, rtt_seconds: f64) {
+    pub(super) fn tick(&mut self, tick: Tick, rtt_seconds: f64) -> Option<Cut> {
         let rate_max = self.rate().max(self.capacity);
         let must_wait = tick.is_reverse_probing && !self.is_probing() && !self.is_draining;
         self.age_seconds += tick.seconds;
@@ -162,9 +171,9 @@ impl Curve {
             if has_slowed || is_empty || self.age_seconds > DRAIN_SECONDS_MAX {
                 self.forget_ticks();
             }
-            return;
+            return None;
         }
-        let Some(delivered_rate) = self.rate_for_cut(queue, noise, rtt_seconds) else { return };
+        let (cut, delivered_rate) = self.due_cut(queue, noise, rtt_seconds)?;
         let capacity = delivered_rate.clamp(self.capacity / 2.0, rate_max);
         let has_changed = (capacity / self.capacity - 1.0).abs() >= STEADY_PART;
         let has_drained = self.lowest_queue_seconds < self.cut_queue_seconds / 2.0 + noise;
@@ -177,6 +186,7 @@ impl Curve {
         if has_changed {
             self.plateau_seconds = 1.5 + 5.0 * rtt_seconds;
         }
+        Some(cut)
     }
 
     /// Forgets the latest measurements, and ends a drain.
@@ -196,8 +206,8 @@ impl Curve {
         }
     }
 
-    /// Returns the delivered rate if there is a reason for a cut.
-    fn rate_for_cut(&self, queue_seconds: Option<f64>, noise_seconds: f64, rtt_seconds: f64) -> Option<f64> {
+    /// Returns the reason for a cut if there is one, and the delivered rate.
+    fn due_cut(&self, queue_seconds: Option<f64>, noise_seconds: f64, rtt_seconds: f64) -> Option<(Cut, f64)> {
         let medium = self.recent(MEDIUM, rtt_seconds)?;
         let long = self.recent(LONG, rtt_seconds);
 
@@ -208,15 +218,15 @@ impl Curve {
         if is_own
             && queue_seconds.and(standing).is_some_and(|standing| standing > self.lowest_queue_seconds + noise_seconds)
         {
-            return Some(medium.rate());
+            return Some((Cut::Full, medium.rate()));
         }
         let rate = medium.rate().max(long.unwrap_or(medium).rate());
         if !medium.has_requests {
-            return Some(rate);
+            return Some((Cut::Full, rate));
         }
         // A policer drops packets, and shows no queue.
         let is_settled = self.age_seconds > 2.0 + 4.0 * rtt_seconds;
-        if is_settled && medium.has_shortfall() && long?.has_shortfall() { Some(rate) } else { None }
+        if is_settled && medium.has_shortfall() && long?.has_shortfall() { Some((Cut::Shortfall, rate)) } else { None }
     }
 
     /// Returns the sum of the latest ticks that fill a span, if there are enough.

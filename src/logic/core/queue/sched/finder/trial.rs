@@ -1,8 +1,9 @@
 //! Judges whether a found line helps the tenants that got too little without it (the *needy* ones).
 
-use super::PACKET_BYTES;
-use super::curve::{Curve, Tick};
+use super::curve::{Curve, Cut, Tick};
+use super::doubt::Doubt;
 use super::period::Period;
+use super::{EdgeSample, PACKET_BYTES};
 use crate::keys::TenantKey;
 
 /// Part of its share below which a tenant is needy, and the part from which all shares count as right.
@@ -84,13 +85,24 @@ impl Trial {
         self.has_begun && self.curve.is_draining
     }
 
-    /// Applies a tick. Returns false if the queue belongs to other traffic.
-    pub(super) fn follow(&mut self, tick: Tick, rtt_seconds: f64) -> bool {
-        self.has_begun |= tick.has_requests;
-        if self.has_begun {
-            self.curve.tick(tick, rtt_seconds);
+    /// Returns the part of their earlier rate that the other tenants have lost in a tick, if any of them wants more.
+    pub(super) fn lost_part(&self, edges: &[EdgeSample], tick_seconds: f64) -> f64 {
+        let is_other = |tenant: &TenantKey| !self.needy.contains(tenant);
+        let earlier_bytes = (self.total_rate - self.needy_rate) * tick_seconds;
+        if earlier_bytes < 1.0 || !edges.iter().flat_map(|edge| &edge.backlogged).any(is_other) {
+            return 0.0;
         }
-        self.curve.vain_cuts < VAIN_CUTS_MAX
+        let others = edges.iter().flat_map(|edge| &edge.tenants).filter(|(tenant, _)| is_other(tenant));
+        1.0 - others.map(|(_, bytes)| *bytes as f64).sum::<f64>() / earlier_bytes
+    }
+
+    /// Applies a tick. Returns false if the queue belongs to other traffic, or if there is too much doubt.
+    pub(super) fn follow(&mut self, tick: Tick, rtt_seconds: f64, doubt: &mut Doubt) -> bool {
+        self.has_begun |= tick.has_requests;
+        if self.has_begun && self.curve.tick(tick, rtt_seconds) == Some(Cut::Full) {
+            doubt.excuse();
+        }
+        self.curve.vain_cuts < VAIN_CUTS_MAX && doubt.allows_continuing()
     }
 
     pub(super) fn judge(&mut self, period: &Period, weight_of: impl Fn(TenantKey) -> u32) -> Verdict {

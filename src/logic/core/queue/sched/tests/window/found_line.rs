@@ -22,6 +22,8 @@ struct Edge {
     place: usize,
     congestion: Congestion,
     requested_bytes: usize,
+    /// True if the peer requests credit that it does not use.
+    is_greedy: bool,
 }
 
 #[derive(Default)]
@@ -57,9 +59,26 @@ impl Hub {
     /// Returns a hub whose edges share one link. The heavy tenant has one edge, and the light one all others.
     fn shared(seed: u64) -> Self {
         let mut random = Random(seed);
-        let mut hub = Self { links: vec![draw_link(&mut random)], finder: Some(Finder::default()), ..Self::default() };
+        let link = draw_link(&mut random);
+        Self::on_link(link, 3 + random.next() % 4)
+    }
+
+    fn on_link(mut link: Link, light_edges: u64) -> Self {
+        link.flows.clear();
+        let mut hub = Self { links: vec![link], finder: Some(Finder::default()), ..Self::default() };
         hub.add_edge(HEAVY, 0);
-        (0..3 + random.next() % 4).for_each(|_| hub.add_edge(LIGHT, 0));
+        (0..light_edges).for_each(|_| hub.add_edge(LIGHT, 0));
+        hub
+    }
+
+    /// Returns a hub whose edges have a link each. The heavy tenant has the first.
+    fn separate(seed: u64) -> Self {
+        let mut random = Random(seed);
+        let mut hub = Self { finder: Some(Finder::default()), ..Self::default() };
+        for (link, tenant) in [HEAVY, LIGHT, LIGHT, LIGHT].into_iter().enumerate() {
+            hub.links.push(draw_link(&mut random));
+            hub.add_edge(tenant, link);
+        }
         hub
     }
 
@@ -67,7 +86,8 @@ impl Hub {
         let place = self.links[link].flows.len();
         self.links[link].add(Sender::bridge());
         self.links[link].shake_hands();
-        self.edges.push(Edge { tenant, link, place, congestion: Congestion::default(), requested_bytes: 0 });
+        let congestion = Congestion::default();
+        self.edges.push(Edge { tenant, link, place, congestion, requested_bytes: 0, is_greedy: false });
     }
 
     /// Returns the bytes per second of each tenant.
@@ -89,7 +109,8 @@ impl Hub {
         let Some(rate) = self.finder.as_ref().and_then(Finder::rate) else { return };
         for (number, edge) in self.edges.iter_mut().enumerate() {
             let Some(credit_bytes) = self.links[edge.link].flows[edge.place].credit_bytes else { continue };
-            let covered_bytes = usize::try_from(credit_bytes).unwrap() + edge.requested_bytes;
+            let admitted_bytes = if edge.is_greedy { 0 } else { usize::try_from(credit_bytes).unwrap() };
+            let covered_bytes = admitted_bytes + edge.requested_bytes;
             let bytes = (3 * burst_bytes(rate)).saturating_sub(covered_bytes);
             edge.requested_bytes += bytes;
             self.line.request(key_of(number), LaneCredit { tenant: edge.tenant, class: Class::Bulk, bytes });
@@ -172,6 +193,14 @@ fn tenants_share_a_line_by_weight_while_its_rate_changes() {
 }
 
 #[test]
+fn a_long_path_fills_before_the_trial_and_then_keeps_its_line() {
+    let mut hub = Hub::on_link(Link::new(600), 4);
+    hub.links[0].rate = 2_500_000;
+    hub.run(20);
+    (0..5).for_each(|part| hub.check_shares(&format!("part {part}")));
+}
+
+#[test]
 fn a_lossy_line_and_a_busy_host_cause_no_false_cuts() {
     for seed in 0..4 {
         let mut hub = Hub::shared(seed);
@@ -209,15 +238,8 @@ fn a_stated_rate_that_is_too_high_is_only_an_upper_bound() {
 #[test]
 fn trials_cost_a_tenant_on_separate_links_less_than_a_tenth() {
     for seed in 0..6 {
-        let [without, with] = [None, Some(Finder::default())].map(|finder| {
-            let mut random = Random(seed);
-            let mut hub = Hub { finder, ..Hub::default() };
-            for (link, tenant) in [HEAVY, LIGHT, LIGHT, LIGHT].into_iter().enumerate() {
-                hub.links.push(draw_link(&mut random));
-                hub.add_edge(tenant, link);
-            }
-            hub.run(60)
-        });
+        let [without, with] =
+            [None, Some(Finder::default())].map(|finder| Hub { finder, ..Hub::separate(seed) }.run(60));
         assert!((0..2).all(|at| with[at] * 10 >= without[at] * 9), "seed {seed}: {with:?} in place of {without:?}");
     }
 }
@@ -231,5 +253,24 @@ fn the_bridges_keep_half_of_their_rate_beside_a_running_tcp_flow() {
             hub.run(60).iter().sum::<u64>()
         });
         assert!(2 * with >= without, "seed {seed}: {with} B/s in place of {without}");
+    }
+}
+
+/// The peer feigns a thin link until a trial begins, and a gain during the trial.
+#[test]
+fn a_lying_peer_takes_at_most_a_tenth_from_a_tenant_on_other_links() {
+    for (seed, gained_percent, is_greedy) in [(1, 80, true), (2, 200, true), (3, 80, false)] {
+        let mut honest = Hub { finder: None, ..Hub::separate(seed) };
+        honest.run(5);
+        let [_, without] = honest.run(20);
+        let mut hub = Hub::separate(seed);
+        hub.edges[0].is_greedy = is_greedy;
+        let mut bytes = 0;
+        for _ in 0..600 {
+            let is_trial = hub.finder.as_ref().is_some_and(|finder| finder.rate().is_some());
+            hub.links[0].rate = without * if is_trial { gained_percent } else { 5 } / 100;
+            bytes += hub.run(1)[1];
+        }
+        assert!(bytes / 600 * 10 >= without * 9, "seed {seed}: {} B/s in place of {without}", bytes / 600);
     }
 }
