@@ -69,6 +69,15 @@ shape_line() {
     done
 }
 
+# police_line BITS_PER_S: lets the line pass bursts of 30 ms, and drop the rest, with a buffer of only two packets.
+police_line() {
+    local direction
+    for direction in up down; do
+        in_netns line-router tc qdisc change dev "${LINE_INTERFACE[$direction]}" root handle 1: \
+            tbf rate "$1bit" burst "$(($1 * 30 / 8000 + 1500))" limit 3100
+    done
+}
+
 # split_line NODE:BITS_PER_S…: gives the edge of each of these brokers a link of its own, in place of the shared line.
 split_line() {
     local direction link class port

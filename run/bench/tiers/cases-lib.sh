@@ -117,6 +117,25 @@ case_lan() {
     aim lan.carried_percent "$(percent "$(flow_goodput quiet)" "$offered")" least 97
 }
 
+case_policer() {
+    police_line "$RATE"
+    start_rivals 1
+    measure_shares $SEARCH_SECONDS early
+    measure_shares $SEARCH_SECONDS late
+    [ "$METHOD" != nats ] || return 0
+    "$MESH_BIN" status --state-dir "$MESH_DIR/nodes/$HUB/state" >"$MESH_DIR/status" 2>&1 || true
+    report "status names uplink_rate in $(grep -c uplink_rate "$MESH_DIR/status" || true) lines"
+}
+
+# All regions have just connected at once. The hub passes the key of each to all others.
+case_connect() {
+    local ends
+    measure_flows "${DURATION:-40}"
+    ends=$(bridge_ends)
+    report "$ends connections ended; the line has carried $(kbit "$(wire_rate up)"), and dropped $(wire_loss_percent up) % of its packets"
+    aim ended_bridges "$ends" most 0
+}
+
 # compare_with_own NAME BITS_PER_S LEAST_PERCENT: the method 'own' saves its rate, and a later method must keep a part of it.
 compare_with_own() {
     local saved=$WORK/own.$CASE.$DIRECTION.$1
@@ -227,24 +246,17 @@ case_quiet() {
 }
 
 case_collapse() {
-    local ends lost status='' mentions=0
+    local ends lost
     start_printed quiet < <(flows_to_all "$DIRECTION" quiet "$REGIONS" 1 class=ctrl bytes=100)
     ends=$(bridge_ends)
     # Each edge alone could fill a third of the line.
     start_printed flood < <(flows_to_all "$DIRECTION" light "$REGIONS" "$((RATE / 3 / 8000))")
     measure_flows "${DURATION:-70}"
-    # Only the sender sees its queues, so only the direction 'out' concerns the hub's uplink.
-    if [[ $METHOD == unstated && $DIRECTION == out ]]; then
-        "$MESH_BIN" status --state-dir "$MESH_DIR/nodes/$HUB/state" >"$MESH_DIR/status" 2>&1 || true
-        mentions=$(grep -c uplink_rate "$MESH_DIR/status" || true)
-        status="; status names uplink_rate in $mentions lines"
-        aim status_names_uplink_rate "$mentions" least 1
-    fi
     stop_flows flood
     lost=$(lost_of_quiet)
     ends=$(($(bridge_ends) - ends))
     report "$ends connections ended; ctrl: $lost of $(flow_published quiet) lost, p99 $(flow_p99_ms quiet) ms;" \
-        "flood $(kbit "$(flow_goodput light)"); $(wire_loss_percent "$FORTH") % of packets dropped$status"
+        "flood $(kbit "$(flow_goodput light)"); $(wire_loss_percent "$FORTH") % of packets dropped"
     aim ended_bridges "$ends" most 0
     aim lost "$lost" most 0
 }

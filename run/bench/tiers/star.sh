@@ -28,6 +28,8 @@ about an hour for all runs. Each filter has all its values by default, except fo
                 lan          the same, while a third tenant floods an edge beside the line         6 regions, 2M
                 tcp          the same beside a TCP flow with Cubic; needs iperf3                   5 regions, 2M
                 separate     the same, but each edge has its own link, and one has no flood        6 regions, 1M each
+                policer      the same, on a line that drops packets and delays none                5 regions, 2M
+                connect      all regions connect at once, and exchange their keys                 50 regions, 2M
                 idle         keep-alives, alone and beside one message a second on each edge      12 regions, 256k
                 frozen       one region gets SIGSTOP, beside a flood and a quiet tenant            5 regions, 1M
                 quiet        the p99 of a quiet tenant, alone and beside a flood of equal weight   5 regions, 1M
@@ -39,7 +41,7 @@ about an hour for all runs. Each filter has all its values by default, except fo
                 [overstated] the hub's rates are 30 % too high
                 [own]        all edges have 'own_line', so no broker searches. It is the baseline for 'separate' and 'tcp'
                 nats         leaves of nats-server, with an account for each tenant; without goals
-  --direction   out, in      from the hub to the regions, and back. 'asymmetric' always loads both
+  --direction   out, in      from the hub to the regions, and back. 'asymmetric' and 'connect' always load both
                 [both]       both at once, for 'shares'
   --regions     number of regions, at least 2
   --rate        bits per second of the line, such as 256k or 20M
@@ -55,9 +57,10 @@ MESH_BIN names another binary than the one that this script builds. KEEP=1 keeps
 END
 }
 
-ALL_CASES=(shares changing lan tcp separate idle frozen quiet collapse asymmetric)
-declare -A DEFAULT_REGIONS=([shares]=5 [changing]=5 [lan]=6 [tcp]=5 [separate]=6 [idle]=12 [frozen]=5 [quiet]=5 [collapse]=12)
-declare -A DEFAULT_RATE=([shares]=1M [changing]=2M [lan]=2M [tcp]=2M [separate]=1M
+ALL_CASES=(shares changing lan tcp separate policer connect idle frozen quiet collapse asymmetric)
+declare -A DEFAULT_REGIONS=([shares]=5 [changing]=5 [lan]=6 [tcp]=5 [separate]=6 [policer]=5 [connect]=50
+    [idle]=12 [frozen]=5 [quiet]=5 [collapse]=12)
+declare -A DEFAULT_RATE=([shares]=1M [changing]=2M [lan]=2M [tcp]=2M [separate]=1M [policer]=2M [connect]=2M
     [idle]=256k [frozen]=1M [quiet]=1M [collapse]=256k [asymmetric]=2M)
 # Operators state this part of a line's capacity.
 STATED_PERCENT=95
@@ -105,7 +108,7 @@ report() { printf '%-34s %s\n' "$RUN" "$*"; }
 # aim NAME MEASURED most|least BOUND: notes a goal, if this run has goals.
 aim() {
     case $CASE.$METHOD in
-        *.stated | collapse.unstated | shares.*stated | changing.*stated | lan.*stated | tcp.*stated | separate.*stated) ;;
+        *.stated | collapse.unstated | connect.unstated | shares.*stated | changing.*stated | lan.*stated | tcp.*stated | separate.*stated) ;;
         *) return 0 ;;
     esac
     goal "$RUN.$1" "${@:2}" >>"$WORK/goals"
@@ -186,7 +189,7 @@ for CASE in "${CASES[@]}"; do
     for METHOD in "${METHODS[@]}"; do
         # A stated rate would be wrong in these cases.
         case $CASE.$METHOD in collapse.stated | changing.stated | lan.stated | tcp.stated | separate.stated) continue ;; esac
-        if [ "$CASE" = asymmetric ]; then
+        if [[ $CASE == asymmetric || $CASE == connect ]]; then
             DIRECTION=both
             run_case
         else

@@ -40,6 +40,7 @@ use self::counters::NodeCounters;
 use self::edges::dial_requests::DialRequests;
 use self::edges::duplicates::Duplicates;
 use self::edges::later_incarnation::LaterIncarnation;
+use self::edges::link_state_window::LinkStateWindow;
 use self::edges::status::EdgeStatuses;
 use self::edges::tunnels::Tunnels;
 use self::home::Streams;
@@ -135,6 +136,8 @@ pub struct BridgeHandles {
     pub later_incarnation: Arc<LaterIncarnation>,
     /// Broker names that two running brokers share.
     pub duplicates: Arc<Duplicates>,
+    /// Limit of the link state in flight.
+    pub link_state_window: Arc<LinkStateWindow>,
 }
 
 /// Part of the [`Context`] that the crate `glocal-controller` writes.

@@ -128,6 +128,7 @@ impl Node {
                 tunnels: Arc::default(),
                 later_incarnation: Arc::default(),
                 duplicates: Arc::default(),
+                link_state_window: Arc::default(),
             },
             controller: ControllerHandles::default(),
             ops: OpsHandles {

@@ -69,6 +69,8 @@ struct SharedWindow {
     return_micros: AtomicU64,
     /// Shortest round trip of a packet since it was last taken, in microseconds; `u64::MAX` without one.
     fastest_micros: AtomicU64,
+    /// Total size of the acknowledged packets.
+    acknowledged_bytes: AtomicU64,
     /// True while the edge takes credit from a found line.
     is_on_found_line: AtomicBool,
     /// Pause after a full packet, in microseconds; 0 unless the cap is below one packet.
@@ -93,6 +95,7 @@ impl SharedWindow {
             configured_rate: AtomicU64::new(0),
             return_micros: AtomicU64::new(0),
             fastest_micros: AtomicU64::new(u64::MAX),
+            acknowledged_bytes: AtomicU64::new(0),
             is_on_found_line: AtomicBool::new(false),
             pause_micros: AtomicU64::new(0),
             limit_bytes: AtomicU64::new(SEND_WINDOW_BYTES_BASE),
@@ -163,6 +166,7 @@ impl Controller for WindowController {
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, _largest: Option<u64>) {
         if self.delivered_bytes > 0 {
+            self.shared.acknowledged_bytes.fetch_add(self.delivered_bytes, Ordering::Relaxed);
             self.shared.fastest_micros.fetch_min(self.rtt_micros, Ordering::Relaxed);
             let was_idle = self.shared.was_idle.swap(self.shared.is_idle.load(Ordering::Relaxed), Ordering::Relaxed);
             let delivered = Delivered {
@@ -317,6 +321,11 @@ impl Window {
     /// Returns the number of bytes that are in flight or reserved for sending.
     pub fn used_bytes(&self) -> u64 {
         self.0.flight.lock().used_bytes()
+    }
+
+    /// Returns the total size of the packets that the peer has acknowledged.
+    pub fn acknowledged_bytes(&self) -> u64 {
+        self.0.acknowledged_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the number of bytes that may be in flight.

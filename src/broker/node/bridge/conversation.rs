@@ -1,13 +1,12 @@
 //! Handles the control frames between two brokers, such as link state and probes, once their connection (*bridge*) is
 //! up.
 //!
-//! Four parts run concurrently. One reads frames, one acknowledges the peer's probes, one sends credit requests and
-//! grants for lines, and one does the slow work. A busy control task therefore delays neither a probe's acknowledgement
-//! nor a grant, in either direction.
+//! Five parts run concurrently. One reads frames, one acknowledges the peer's probes, one sends credit requests and
+//! grants for lines, one sends link state, and one does the slow work. A busy control task therefore delays neither a
+//! probe's acknowledgement nor a grant, in either direction.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,6 +33,9 @@ use crate::trust::{PeerChain, Usage};
 
 /// Maximum number of a peer's control frames that are queued for the bridge's task. Each has at most 64 KiB.
 const BRIDGE_FRAMES_WAITING_MAX: usize = 8;
+
+/// Longest time for which a batch of link state keeps its room in the window of all edges.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Interval at which the topology receives the round-trip time, in milliseconds.
 const RTT_REPORT_MS: u64 = 1_000;
@@ -67,6 +69,7 @@ impl Conversation<'_> {
         let Err(ended) = tokio::select! {
             ended = read(self.context, link, reader, self.path, arrivals) => ended,
             ended = send_credit_frames(self.context, link, &writer) => ended,
+            ended = send_link_state(self.context, link, &writer, self.path) => ended,
             ended = acknowledge_probes(&writer, to_answer) => ended,
             ended = self.handle_slow_work(follower, &writer, arrived) => ended,
         };
@@ -102,7 +105,6 @@ impl Conversation<'_> {
         loop {
             path.wrote_control(writer.take_written());
             tokio::select! {
-                mut frames = link_state.next() => writer.write(&mut frames).await?,
                 Some(frame) = arrived.recv() => match frame {
                     Control::Ready(ready) => {
                         let ready = Command::EdgeReady { edge: status.edge().key(), lists: ready.tenants };
@@ -177,6 +179,29 @@ async fn send_credit_frames(context: &Context, link: &Link, writer: &ControlWrit
     std::future::pending().await
 }
 
+/// Sends this broker's link state, as far as the window of all edges allows.
+async fn send_link_state(
+    context: &Context,
+    link: &Link,
+    writer: &ControlWriter,
+    path: &Path,
+) -> Result<Infallible, Ended> {
+    while let Some(mut frames) = poll_fn(|cx| link.outbox().poll_drain(cx, |outbox| Some(outbox.take()))).await {
+        let bytes = frames.iter().map(Bytes::len).sum();
+        let edges = context.shared.links().len();
+        let room = context.bridges.link_state_window.reserve(bytes, edges).await;
+        // The room has a time limit of its own, because a peer that does not read can block the write.
+        let hold_room = async {
+            if let Some(_room) = room {
+                let _ = tokio::time::timeout(ROOM_TIMEOUT, path.acknowledged(bytes)).await;
+            }
+        };
+        let write = async { writer.write(&mut frames).await.map(|()| path.wrote_control(writer.take_written())) };
+        tokio::join!(hold_room, write).1?;
+    }
+    std::future::pending().await
+}
+
 /// State of the link-state exchange with one peer.
 struct LinkStateStream<'l> {
     link: &'l Link,
@@ -192,15 +217,6 @@ struct LinkStateStream<'l> {
 impl<'l> LinkStateStream<'l> {
     fn new(link: &'l Link) -> Self {
         Self { link, refusals: 0, reported_at: None, reported: PathReport::default(), has_warned: false }
-    }
-
-    /// Waits for frames to send. Cancel-safe: frames are returned as soon as they are taken.
-    async fn next(&self) -> Vec<Bytes> {
-        poll_fn(|cx| match self.link.outbox().poll_drain(cx, |outbox| Some(outbox.take())) {
-            Poll::Ready(Some(frames)) => Poll::Ready(frames),
-            Poll::Ready(None) | Poll::Pending => Poll::Pending,
-        })
-        .await
     }
 
     /// Handles a frame of the peer. A frame that is not link state breaks the protocol. Records that fail verification

@@ -299,6 +299,15 @@ impl Path {
         self.probes.lock().note_control_write(bytes);
     }
 
+    /// Returns when the peer has acknowledged this many further bytes, or is silent.
+    pub(super) async fn acknowledged(&self, bytes: usize) {
+        let Some(window) = &self.window else { return };
+        let total_bytes = window.acknowledged_bytes() + bytes as u64;
+        while window.acknowledged_bytes() < total_bytes && !*self.is_silent.borrow() {
+            tokio::time::sleep((self.connection.rtt() / 2).min(Duration::from_millis(LIVENESS_CHECK_MS))).await;
+        }
+    }
+
     /// Records progress of a control frame other than a probe acknowledgement.
     pub(super) fn note_advance(&self) {
         self.has_advanced.store(true, Ordering::Relaxed);

@@ -5,5 +5,6 @@ pub mod attach;
 pub mod dial_requests;
 pub mod duplicates;
 pub mod later_incarnation;
+pub mod link_state_window;
 pub mod status;
 pub mod tunnels;
