@@ -23,6 +23,9 @@ use tokio::sync::Notify;
 /// wait for no subscriber.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Bytes of a QUIC packet that carry no data. A mere acknowledgement has about this size.
+pub const QUIC_HEADERS_BYTES: u64 = 40;
+
 /// Largest random deviation of the pause after a write, in percent.
 const PAUSE_JITTER_PERCENT: u64 = 25;
 
@@ -69,7 +72,7 @@ struct SharedWindow {
     return_micros: AtomicU64,
     /// Shortest round trip of a packet since it was last taken, in microseconds; `u64::MAX` without one.
     fastest_micros: AtomicU64,
-    /// Total size of the acknowledged packets.
+    /// Total of the data in acknowledged packets.
     acknowledged_bytes: AtomicU64,
     /// True while the edge takes credit from a found line.
     is_on_found_line: AtomicBool,
@@ -135,6 +138,8 @@ struct WindowController {
     /// Bytes in the acknowledgements that are being processed. `rtt_micros` is their shortest round trip.
     delivered_bytes: u64,
     rtt_micros: u64,
+    /// The same bytes without their headers.
+    delivered_data_bytes: u64,
     shared: Arc<SharedWindow>,
 }
 
@@ -148,6 +153,7 @@ impl WindowController {
             created_at: now,
             delivered_bytes: 0,
             rtt_micros: u64::MAX,
+            delivered_data_bytes: 0,
             shared,
         }
     }
@@ -156,6 +162,7 @@ impl WindowController {
 impl Controller for WindowController {
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, _app_limited: bool, _rtt: &RttEstimator) {
         self.delivered_bytes += bytes;
+        self.delivered_data_bytes += bytes.saturating_sub(QUIC_HEADERS_BYTES);
         let rtt_micros = micros_between(now, sent);
         self.rtt_micros = self.rtt_micros.min(rtt_micros);
         if let Some(is_lossy) = self.shared.tunnel_is_lossy.get() {
@@ -166,7 +173,7 @@ impl Controller for WindowController {
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, _largest: Option<u64>) {
         if self.delivered_bytes > 0 {
-            self.shared.acknowledged_bytes.fetch_add(self.delivered_bytes, Ordering::Relaxed);
+            self.shared.acknowledged_bytes.fetch_add(std::mem::take(&mut self.delivered_data_bytes), Ordering::Relaxed);
             self.shared.fastest_micros.fetch_min(self.rtt_micros, Ordering::Relaxed);
             let was_idle = self.shared.was_idle.swap(self.shared.is_idle.load(Ordering::Relaxed), Ordering::Relaxed);
             let delivered = Delivered {
@@ -323,7 +330,7 @@ impl Window {
         self.0.flight.lock().used_bytes()
     }
 
-    /// Returns the total size of the packets that the peer has acknowledged.
+    /// Returns the total of the data in the packets that the peer has acknowledged.
     pub fn acknowledged_bytes(&self) -> u64 {
         self.0.acknowledged_bytes.load(Ordering::Relaxed)
     }

@@ -30,7 +30,7 @@ use glocal_engine::bridge::lane_writer::StreamWrite;
 use glocal_engine::bridge::liveness::{Liveness, PathProbes, PeerState};
 use glocal_engine::driver::Command;
 use glocal_engine::shared::link::WireReport;
-use glocal_net::congestion::Window;
+use glocal_net::congestion::{QUIC_HEADERS_BYTES, Window};
 use glocal_wire::slice::probe_slice;
 use parking_lot::Mutex;
 use quinn::{ConnectionStats, FrameStats, UdpStats};
@@ -47,8 +47,6 @@ const LIVENESS_CHECK_MS: u64 = 100;
 /// Size of the headers of Ethernet, IP and UDP before each datagram, in bytes.
 const IPV4_HEADERS_BYTES: u64 = 42;
 const IPV6_HEADERS_BYTES: u64 = 62;
-/// Bytes of a QUIC packet that carry no data. A mere acknowledgement has about this size.
-const QUIC_HEADERS_BYTES: u64 = 40;
 /// Size of a full packet on a slow link, in bytes.
 const ETHERNET_PACKET_BYTES: u64 = 1_500;
 
@@ -83,8 +81,8 @@ pub(super) struct Path {
     grace_ms: u64,
     pace: Pace,
     window: Option<Window>,
-    /// Bytes in flight at the last check.
-    in_flight_bytes: AtomicU64,
+    /// Total of the acknowledged data at the last check.
+    acknowledged_bytes: AtomicU64,
     /// Shortest round trip since the last report, in microseconds.
     fastest_micros: Mutex<Option<u64>>,
 }
@@ -111,7 +109,7 @@ impl Path {
             grace_ms,
             pace,
             window: Window::of(connection),
-            in_flight_bytes: AtomicU64::new(0),
+            acknowledged_bytes: AtomicU64::new(0),
             fastest_micros: Mutex::new(None),
         };
         (path, to_answer)
@@ -181,13 +179,13 @@ impl Path {
         let header_bytes = if remote.ip().to_canonical().is_ipv4() { IPV4_HEADERS_BYTES } else { IPV6_HEADERS_BYTES };
         let on_wire = |udp: UdpStats| udp.bytes + udp.datagrams * header_bytes;
         let quic_bytes = (stats.udp_rx.datagrams - before.udp_rx.datagrams) * QUIC_HEADERS_BYTES;
-        let in_flight_bytes = self.window.as_ref().map_or(0, Window::used_bytes);
-        let in_flight_before = self.in_flight_bytes.swap(in_flight_bytes, Ordering::Relaxed);
+        let acknowledged_bytes = self.window.as_ref().map_or(0, Window::acknowledged_bytes);
+        let acknowledged_before = self.acknowledged_bytes.swap(acknowledged_bytes, Ordering::Relaxed);
         let report = WireReport {
             sent_bytes: on_wire(stats.udp_tx) - on_wire(before.udp_tx),
             received_bytes: on_wire(stats.udp_rx) - on_wire(before.udp_rx),
             arrived_data_bytes: (stats.udp_rx.bytes - before.udp_rx.bytes).saturating_sub(quic_bytes),
-            in_flight_growth_bytes: in_flight_bytes.cast_signed() - in_flight_before.cast_signed(),
+            acknowledged_data_bytes: acknowledged_bytes - acknowledged_before,
             sent_packets: stats.path.sent_packets.saturating_sub(before.path.sent_packets),
             lost_packets: stats.path.lost_packets.saturating_sub(before.path.lost_packets),
             rtt_micros: micros(stats.path.rtt),
@@ -302,7 +300,8 @@ impl Path {
     /// Returns when the peer has acknowledged this many further bytes, or is silent.
     pub(super) async fn acknowledged(&self, bytes: usize) {
         let Some(window) = &self.window else { return };
-        let total_bytes = window.acknowledged_bytes() + bytes as u64;
+        // The count only estimates the headers, so it may fall a little short.
+        let total_bytes = window.acknowledged_bytes() + bytes as u64 * 7 / 8;
         while window.acknowledged_bytes() < total_bytes && !*self.is_silent.borrow() {
             tokio::time::sleep((self.connection.rtt() / 2).min(Duration::from_millis(LIVENESS_CHECK_MS))).await;
         }

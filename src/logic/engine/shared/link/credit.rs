@@ -49,8 +49,8 @@ pub struct WireReport {
     pub received_bytes: u64,
     /// Received bytes without any headers.
     pub arrived_data_bytes: u64,
-    /// Change of the bytes in flight.
-    pub in_flight_growth_bytes: i64,
+    /// Sent bytes that the peer has acknowledged, without any headers.
+    pub acknowledged_data_bytes: u64,
     /// Sent packets.
     pub sent_packets: u64,
     /// Packets that were declared lost.

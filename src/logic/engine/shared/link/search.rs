@@ -19,9 +19,9 @@ const REPEAT_MS: u64 = 1_000;
 const EXPIRY_MS: u64 = 3_000;
 /// Shortest tick of an edge, in microseconds. Each connection of a dedicated edge reports at a time of its own.
 const TICK_MICROS_MIN: u64 = FINDER_TICK_MS * 900;
-/// Part of its past values that the ratio of frames to packets keeps in each tick, and its least value.
-const RATIO_KEPT_PART: f64 = 0.995;
-const RATIO_MIN: f64 = 0.97;
+/// Part of the packets' data that is frames of tenants, in thousandths. Packets show the rate of a line, whereas frames
+/// wait behind a lost packet, and then come in a burst.
+const FRAMES_PER_MILLE: u64 = 975;
 
 /// State of one edge in the search. It begins afresh with each bridge.
 #[derive(Debug, Default)]
@@ -32,9 +32,6 @@ pub(super) struct EdgeSearch {
     ticked_at: Option<Time>,
     /// Bytes of each tenant's frames by direction, since the last sample. They are counted only during a search.
     tenant_bytes: Option<[BTreeMap<TenantKey, u64>; 2]>,
-    /// Recent sums of the arrived frames and of the packets that have carried them, in bytes.
-    arrived_frame_bytes: f64,
-    arrived_packet_bytes: f64,
     /// Directions in which [`Lines`](crate::shared::lines::Lines) knows the edge as congested.
     is_listed: [bool; 2],
     /// Rates of this broker's found line, if the edge is on it.
@@ -54,9 +51,6 @@ impl EdgeSearch {
     /// Counts the bytes of a tenant's slice.
     #[inline]
     pub(super) fn count(&mut self, direction: Direction, tenant: TenantKey, bytes: usize) {
-        if direction == Direction::Uplink {
-            *direction.of_mut(&mut self.path.delivered_bytes) += bytes as i64;
-        }
         if let Some(tenant_bytes) = &mut self.tenant_bytes {
             *direction.of_mut(tenant_bytes).entry(tenant.own()).or_default() += bytes as u64;
         }
@@ -77,23 +71,13 @@ impl EdgeSearch {
     }
 
     fn add_report(&mut self, report: &WireReport) {
-        let [sent_bytes, arrived_bytes] = &mut self.path.delivered_bytes;
-        // Frames count when they leave their lane, but are delivered only when they are no longer in flight.
-        *sent_bytes -= report.in_flight_growth_bytes;
-        *arrived_bytes += report.arrived_data_bytes.cast_signed();
+        let data_bytes = [report.acknowledged_data_bytes, report.arrived_data_bytes];
+        for (delivered_bytes, bytes) in self.path.delivered_bytes.iter_mut().zip(data_bytes) {
+            *delivered_bytes += bytes * FRAMES_PER_MILLE / 1_000;
+        }
         self.path.sent_packets += report.sent_packets;
         self.path.lost_packets += report.lost_packets;
         self.path.fastest_micros = self.path.fastest_micros.into_iter().chain(report.fastest_micros).min();
-    }
-
-    /// Returns the factor from the arrived packets to their frames. A lost packet holds back the frames behind it, and
-    /// they then arrive faster than the line. So a downlink counts packets, in the unit of frames.
-    fn frames_per_packet_byte(&mut self, sample: &EdgeSample) -> f64 {
-        let frame_bytes: u64 = sample.tenants.values().sum();
-        let packet_bytes = sample.rate * FINDER_TICK_MS as f64 / 1_000.0;
-        self.arrived_frame_bytes = self.arrived_frame_bytes * RATIO_KEPT_PART + frame_bytes as f64;
-        self.arrived_packet_bytes = self.arrived_packet_bytes * RATIO_KEPT_PART + packet_bytes;
-        (self.arrived_frame_bytes / self.arrived_packet_bytes.max(1.0)).max(RATIO_MIN)
     }
 }
 
@@ -163,9 +147,6 @@ impl Link {
             if is_peer_congested {
                 down.backlogged.clone_from(&search.peer_backlogged);
             }
-            let factor = search.frames_per_packet_byte(&down);
-            down.rate *= factor;
-            down.smoothed_rate *= factor;
             [
                 if is_congested || rates.uplink.is_some() { Some(up) } else { None },
                 if is_peer_congested || rates.downlink.is_some() { Some(down) } else { None },

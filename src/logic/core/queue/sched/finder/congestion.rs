@@ -34,7 +34,7 @@ const IDLE_PENALTY: u8 = 2;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PathTick {
     /// Bytes that the peer has acknowledged, and bytes that have arrived from it.
-    pub delivered_bytes: [i64; 2],
+    pub delivered_bytes: [u64; 2],
     /// Packets that were sent.
     pub sent_packets: u64,
     /// Packets that were declared lost.

@@ -4,8 +4,8 @@
 //! does (RFC 9438): it rises to a plateau just below the known capacity, stays there for a while, and then probes ever
 //! faster for more. A cut sets the capacity to the delivered rate, and restarts the curve.
 //!
-//! A drain has no fixed length, because the members first spend the credit that they hold. It costs nothing while the
-//! line still delivers its capacity.
+//! A drain has no fixed length, because the members first spend the credit that they hold, and repair their losses. It
+//! costs nothing while the line still delivers its capacity.
 //!
 //! Only the growth of the queue counts. Its level includes the other direction, and changes of the path. A round trip
 //! does not show which direction has the queue, so only one direction probes at a time.
@@ -20,7 +20,7 @@ const START_PART: f64 = 0.9;
 const PLATEAU_PART: f64 = 0.96;
 /// Shortest queue that is drained, and the longest time of a drain.
 const DRAINED_QUEUE_SECONDS_MIN: f64 = 0.05;
-const DRAIN_SECONDS_MAX: f64 = 5.0;
+const DRAIN_SECONDS_MAX: f64 = 10.0;
 /// Part of the capacity below which the delivered rate shows that the members have nothing left in the queue.
 const DRAINED_PART: f64 = 0.75;
 /// Age up to which the rate stays below the capacity, as a multiple of the age at the plateau.

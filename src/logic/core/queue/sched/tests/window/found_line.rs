@@ -127,7 +127,7 @@ impl Hub {
         let mut samples = Vec::new();
         for (number, edge) in self.edges.iter_mut().enumerate() {
             let traffic = std::mem::take(&mut self.links[edge.link].flows[edge.place].traffic);
-            let bytes = traffic.delivered_bytes[0].cast_unsigned();
+            let bytes = traffic.delivered_bytes[0];
             tenant_bytes[edge.tenant.0 as usize] += bytes;
             edge.congestion.tick(
                 &BTreeSet::from([edge.tenant]),

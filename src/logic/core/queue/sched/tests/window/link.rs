@@ -109,7 +109,7 @@ impl Flow {
     fn deliver(&mut self, packet: &Packet, now: u64) -> u64 {
         self.sender.on_packet(packet, std::mem::take(&mut self.is_limited), now);
         self.acknowledged = now;
-        self.traffic.delivered_bytes[0] += PACKET.cast_signed();
+        self.traffic.delivered_bytes[0] += PACKET;
         self.traffic.fastest_micros = self.traffic.fastest_micros.into_iter().chain([now - packet.sent]).min();
         PACKET
     }
