@@ -83,9 +83,10 @@ impl Congestion {
         // An idle edge is never congested, or its notices would keep a metered link busy.
         let is_sending = self.rate() as f64 > PACKET_BYTES;
         let has_queue = is_sending && self.sampled_at > self.empty_at.plus_millis(STANDING_MS);
-        // A line that works removes the queue and the loss, so a congested edge stays so while its backlog stands.
-        let may_be_wide = self.is_congested || self.least_rtt_seconds >= Some(WIDE_RTT_SECONDS) || self.is_lossy();
-        self.is_congested = has_queue || (may_be_wide && self.backlogged().next().is_some());
+        // A line that works removes the queue and the loss, so a congested edge stays so while it has any backlog.
+        let stays = self.is_congested && !self.backlogs.is_empty();
+        let may_be_wide = self.least_rtt_seconds >= Some(WIDE_RTT_SECONDS) || self.is_lossy();
+        self.is_congested = has_queue || stays || (may_be_wide && self.backlogged().next().is_some());
     }
 
     /// Returns true if the edge is congested.
