@@ -110,7 +110,7 @@ def tiers(output: str) -> list[Row]:
 def star(output: str) -> list[Row]:
     rows = []
     for direction in ("out", "in"):
-        for method, name in {"stated": "Glocal", "nats": "nats-server"}.items():
+        for method, name in {"unstated": "Glocal", "nats": "nats-server"}.items():
             _, heavy, of_all, _, _, light, *_ = figures(output, f"shares.5x1M.{method}.{direction}", 10)
             rows.append([direction, name, heavy, light, of_all])
     return rows

@@ -16,8 +16,8 @@ SETTLE_SECONDS=4
 SEARCH_SECONDS=20 CHANGE_SECONDS=15
 # Time in which new bridges exchange their keys and routes over a thin line.
 START_SECONDS=20
-# The same for a large star.
-LARGE_START_SECONDS=30
+# The same for a large star, until each calm edge has also announced its cost to all the others.
+LARGE_START_SECONDS=100
 # Time for which a late message still counts, after the flood has ended.
 LATE_SECONDS=60
 # Messages of the quiet tenant per second, on all edges together.
