@@ -24,7 +24,7 @@ A tenant crosses an edge when this side's configuration, the peer's and the bund
 RATE and MSG/s are what this broker has sent for a tenant in the last seconds, and DELAY is the age
 of the tenant's oldest queued message. The peer shows the other direction.
 
-If the plan states this broker's uplink_rate or downlink_rate, GUARANTEED is a tenant's part of that
+If this broker's edges share a line, whether stated or found, GUARANTEED is a tenant's part of that
 line while all tenants send, and ACHIEVED is its recent rate there.
 
 Exit codes: 0 the broker responded, 1 it did not, 2 wrong usage.";

@@ -95,6 +95,8 @@ pub struct Finder {
     measured_at: Time,
     period: Period,
     trial: Option<Trial>,
+    /// True if the last trial has helped, but the line has then slowed down.
+    has_slowed: bool,
     doubt: Doubt,
     /// Number of failed trials in a row, and the end of their pause.
     failures: usize,
@@ -149,7 +151,7 @@ impl Finder {
         let tick_seconds = self.ticked_at.replace(now).map_or(0.0, |before| seconds(now.micros_since(before)));
         self.doubt.tick(self.trial.as_ref().map(|trial| trial.lost_part(edges, tick_seconds)), now);
         if edges.len() < 2 || members.backlogged.is_empty() || is_above_stated {
-            (self.ticked_at, self.period, self.trial) = (None, Period::default(), None);
+            (self.ticked_at, self.period, self.trial, self.has_slowed) = (None, Period::default(), None, false);
             return;
         }
         if tick_seconds <= 0.0 {
@@ -206,13 +208,20 @@ impl Finder {
             let is_growing = self.members.values().sum::<f64>() > GROWING_FACTOR * period.rate();
             if now >= self.retries_at && self.doubt.allows_beginning() && !is_stated_right && !is_growing {
                 self.trial = Trial::begin(&period, weight_of, rtt_seconds);
+                // The windows still reflect the last trial's shares, so this one could show no gain.
+                if let Some(trial) = &mut self.trial {
+                    trial.has_helped = std::mem::take(&mut self.has_slowed);
+                }
             }
             return;
         };
         match trial.judge(&period, weight_of) {
             Verdict::Open => {}
             Verdict::Proven => self.failures = 0,
-            Verdict::Useless => self.fail(now),
+            verdict @ (Verdict::Useless | Verdict::Slowed) => {
+                self.has_slowed = verdict == Verdict::Slowed;
+                self.fail(now);
+            }
             Verdict::Unproven => self.trial = None,
         }
     }

@@ -33,6 +33,8 @@ pub(super) enum Verdict {
     Proven,
     /// The line does not help.
     Useless,
+    /// The shares are right, but the total has fallen. Either the line is slower, or the trial yields to other traffic.
+    Slowed,
     /// The shares have not been right for long, so the line must be tried afresh.
     Unproven,
 }
@@ -118,7 +120,7 @@ impl Trial {
         self.unproven_periods = if is_proof { 0 } else { self.unproven_periods + 1 };
         self.proven_periods = self.proven_periods.saturating_add(is_proof.into());
         if self.useless_periods >= USELESS_PERIODS {
-            Verdict::Useless
+            if is_right { Verdict::Slowed } else { Verdict::Useless }
         } else if self.unproven_periods >= UNPROVEN_PERIODS {
             Verdict::Unproven
         } else if self.proven_periods >= PROVEN_PERIODS {

@@ -7,6 +7,7 @@ use super::link::{Link, STEP_MICROS, Sender};
 use crate::keys::TenantKey;
 use crate::mesh::edge::EdgeKey;
 use crate::name::Class;
+use crate::queue::sched::finder::LineSample;
 use crate::queue::sched::line::burst_bytes;
 use crate::queue::sched::{Congestion, Direction, EdgeSample, FINDER_TICK_MS, Finder, LaneCredit, Line, Weights};
 use crate::time::Time;
@@ -189,6 +190,30 @@ fn tenants_share_a_line_by_weight_while_its_rate_changes() {
         hub.links[0].rate /= 2;
         hub.run(15);
         hub.check_shares(&format!("seed {seed}, halved"));
+    }
+}
+
+/// Real windows keep most of a trial's shares for some seconds after its end. Those of the simulated link do not.
+#[test]
+fn a_halved_line_is_found_again_although_the_windows_hide_the_gain() {
+    let mut finder = Finder::default();
+    for tick in 1..600 {
+        let (capacity, heavy_percent) = if tick < 200 { (120_000, 25) } else { (60_000, 56) };
+        let rate = finder.rate().unwrap_or(u64::MAX);
+        let heavy_percent = if finder.rate().is_some() { 75 } else { heavy_percent };
+        let bytes = rate.min(capacity) * FINDER_TICK_MS / 1_000;
+        let samples = [(HEAVY, heavy_percent), (LIGHT, 100 - heavy_percent)].map(|(tenant, percent)| EdgeSample {
+            key: EdgeKey(tenant.0),
+            backlogged: vec![tenant],
+            tenants: [(tenant, bytes * percent / 100)].into(),
+            rate: (rate.min(capacity) * percent / 100) as f64,
+            smoothed_rate: (rate.min(capacity) * percent / 100) as f64,
+            least_rtt_seconds: 0.04,
+            queue_seconds: Some(if rate > capacity { 0.3 } else { 0.0 }),
+        });
+        let line = LineSample { granted_bytes: bytes, has_requests: finder.rate().is_some(), ..LineSample::default() };
+        finder.tick(&samples, line, weight_of, Time(0).plus_millis(tick * FINDER_TICK_MS));
+        assert!(tick < 350 || finder.capacity().is_some(), "tick {tick}");
     }
 }
 
