@@ -22,7 +22,8 @@ Examples:
 A tenant crosses an edge when this side's configuration, the peer's and the bundle allow it.
 
 RATE and MSG/s are what this broker has sent for a tenant in the last seconds, and DELAY is the age
-of the tenant's oldest queued message. The peer shows the other direction.
+of the tenant's oldest queued message. The peer shows the other direction. GRANTED is true for
+messages that travel under a grant between two tenants.
 
 If this broker's edges share a line, whether stated or found, GUARANTEED is a tenant's part of that
 line while all tenants send, and ACHIEVED is its recent rate there.
