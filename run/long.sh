@@ -250,7 +250,7 @@ part_tiers() { prepare python ip namespaces tun && MESH_BIN=$MESH_BIN run/bench/
 # shellcheck disable=SC2329
 part_star() {
     prepare python ip namespaces tun && MESH_BIN=$MESH_BIN run/bench/tiers.sh star --method stated &&
-        MESH_BIN=$MESH_BIN run/bench/tiers.sh star --case shares changing lan connect collapse --method unstated &&
+        MESH_BIN=$MESH_BIN run/bench/tiers.sh star --case shares changing lan policer connect collapse --method unstated &&
         MESH_BIN=$MESH_BIN run/bench/tiers.sh star --case separate --method own unstated --busy
 }
 

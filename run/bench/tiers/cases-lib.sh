@@ -118,13 +118,17 @@ case_lan() {
 }
 
 case_policer() {
+    local mentions
     police_line "$RATE"
     start_rivals 1
     measure_shares $SEARCH_SECONDS early
     measure_shares $SEARCH_SECONDS late
-    [ "$METHOD" != nats ] || return 0
+    # Only the sender sees its queues, so only the direction 'out' concerns the hub's uplink.
+    [[ $METHOD == unstated && $DIRECTION == out ]] || return 0
     "$MESH_BIN" status --state-dir "$MESH_DIR/nodes/$HUB/state" >"$MESH_DIR/status" 2>&1 || true
-    report "status names uplink_rate in $(grep -c uplink_rate "$MESH_DIR/status" || true) lines"
+    mentions=$(grep -c uplink_rate "$MESH_DIR/status" || true)
+    report "status names uplink_rate in $mentions lines"
+    goal "$RUN.status_names_uplink_rate" "$mentions" least 1 >>"$WORK/goals"
 }
 
 # All regions have just connected at once. The hub passes the key of each to all others.
