@@ -37,7 +37,7 @@ def fairness_rows() -> list[list[str]]:
     p99 = Column("link", "p99 beside the flood, ms")
     return [
         [
-            "Two tenants flood one line that serves five sites, whose rate no broker is told. Share of the tenant that is entitled to 75 %",
+            "Two tenants flood one line that serves five sites, with default settings. Share of the tenant that is entitled to 75 %",
             f"{share.cell('out;Glocal;')} %",
             f"{share.cell('out;nats-server;')} %, as it has no weights",
         ],

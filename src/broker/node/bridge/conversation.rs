@@ -34,8 +34,8 @@ use crate::trust::{PeerChain, Usage};
 /// Maximum number of a peer's control frames that are queued for the bridge's task. Each has at most 64 KiB.
 const BRIDGE_FRAMES_WAITING_MAX: usize = 8;
 
-/// Longest time for which a batch of link state keeps its room in the window of all edges.
-const ROOM_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest time for which a batch of link state holds its part of the window that all edges share.
+const PERMIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Interval at which the topology receives the round-trip time, in milliseconds.
 const RTT_REPORT_MS: u64 = 1_000;
@@ -189,15 +189,15 @@ async fn send_link_state(
     while let Some(mut frames) = poll_fn(|cx| link.outbox().poll_drain(cx, |outbox| Some(outbox.take()))).await {
         let bytes = frames.iter().map(Bytes::len).sum();
         let edges = context.shared.links().len();
-        let room = context.bridges.link_state_window.reserve(bytes, edges).await;
-        // The room has a time limit of its own, because a peer that does not read can block the write.
-        let hold_room = async {
-            if let Some(_room) = room {
-                let _ = tokio::time::timeout(ROOM_TIMEOUT, path.acknowledged(bytes)).await;
+        let permit = context.bridges.link_state_window.reserve(bytes, edges).await;
+        // The permit has a time limit of its own, because a peer that does not read can block the write.
+        let hold_permit = async {
+            if let Some(_permit) = permit {
+                let _ = tokio::time::timeout(PERMIT_TIMEOUT, path.acknowledged(bytes)).await;
             }
         };
         let write = async { writer.write(&mut frames).await.map(|()| path.wrote_control(writer.take_written())) };
-        tokio::join!(hold_room, write).1?;
+        tokio::join!(hold_permit, write).1?;
     }
     std::future::pending().await
 }

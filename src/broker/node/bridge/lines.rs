@@ -45,24 +45,27 @@ async fn search(context: Context) {
     let mut is_found = [false; 2];
     loop {
         poll_fn(|cx| context.shared.lines.poll_congestion(cx)).await;
-        while search.tick(&context.shared, context.clock.now()) {
+        loop {
+            let is_searching = search.tick(&context.shared, context.clock.now());
             log_changes(&context, &mut is_found);
+            if !is_searching {
+                break;
+            }
             tokio::time::sleep(Duration::from_millis(FINDER_TICK_MS)).await;
         }
-        log_changes(&context, &mut is_found);
     }
 }
 
 /// Logs each direction whose line was found, or has ended, since the last call.
 fn log_changes(context: &Context, is_found: &mut [bool; 2]) {
     for direction in Direction::ALL {
-        let found = context.shared.lines.load(direction).filter(|load| load.is_found);
+        let found = context.shared.lines.found_rate(direction);
         if std::mem::replace(direction.of_mut(is_found), found.is_some()) == found.is_some() {
             continue;
         }
         let direction = direction.as_str();
-        if let Some(load) = found {
-            tracing::info!(direction, bits_per_s = 8 * load.rate, "a shared line is found");
+        if let Some(rate) = found {
+            tracing::info!(direction, bits_per_s = 8 * rate, "a shared line is found");
         } else {
             tracing::info!(direction, "the found line has ended");
         }

@@ -63,6 +63,12 @@ struct MeteredLine {
 /// Arbitrary key under which the wire meter counts all traffic.
 const ALL_TENANTS: TenantKey = TenantKey(0);
 
+impl MeteredLine {
+    fn binding_found_rate(&self) -> Option<u64> {
+        self.found_rate.filter(|found| self.line.rate().is_none_or(|stated| *found < stated))
+    }
+}
+
 impl Lanes for MeteredLine {
     fn is_empty(&self) -> bool {
         self.line.is_empty()
@@ -101,8 +107,8 @@ impl Lines {
     /// Returns the load of a direction, or `None` if its rate is unknown.
     pub fn load(&self, direction: Direction) -> Option<LineLoad> {
         self.inbox(direction).with(|state| {
-            let rate = state.found_rate.into_iter().chain(state.line.rate()).min()?;
-            let is_found = Some(rate) != state.line.rate();
+            let found_rate = state.binding_found_rate();
+            let (rate, is_found) = (found_rate.or(state.line.rate())?, found_rate.is_some());
             let wire_bytes_per_s = state.wire.loads(|_| true).values().map(|load| load.bytes_per_s).sum();
             let loads = state.granted.loads(|_| true).into_iter();
             let tenants = loads.map(|(tenant, load)| (tenant, load.bytes_per_s)).collect();
@@ -110,7 +116,12 @@ impl Lines {
         })
     }
 
-    /// Returns true if several trials in a row have left a tenant with too little of the uplink.
+    /// Returns the found rate of a direction in bytes per second, if it is below any stated rate.
+    pub fn found_rate(&self, direction: Direction) -> Option<u64> {
+        self.inbox(direction).with(|state| state.binding_found_rate())
+    }
+
+    /// Returns true if the trials keep leaving a tenant with too little of the uplink.
     pub fn is_unfair(&self) -> bool {
         self.inbox(Direction::Uplink).with(|state| state.is_unfair)
     }

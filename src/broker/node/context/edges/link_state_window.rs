@@ -12,10 +12,10 @@ const WINDOW_BYTES: u32 = 96 * 1024;
 const EDGES_PER_WINDOW: usize = 64;
 /// Number of edges that may always send at once. A connection's own window paces the rest of a large batch.
 const SENDERS_MIN: u32 = 4;
-/// Size below which a batch needs no room, so that the news of a failure does not wait.
+/// Size below which a batch needs no permit. The record of a failed edge is smaller.
 const BATCH_BYTES_MIN: usize = 512;
 
-/// The window. Edges get room in the order in which they ask.
+/// Window that all edges share. Edges get their permits in the order of their requests.
 #[derive(Debug)]
 pub struct LinkStateWindow(Semaphore);
 
@@ -26,7 +26,7 @@ impl Default for LinkStateWindow {
 }
 
 impl LinkStateWindow {
-    /// Waits for room for a batch, at a broker with this number of edges. Returns `None` if it needs none.
+    /// Waits for the permit to send a batch. `edges` counts the broker's edges. Returns `None` if no permit is needed.
     pub async fn reserve(&self, batch_bytes: usize, edges: usize) -> Option<SemaphorePermit<'_>> {
         if batch_bytes < BATCH_BYTES_MIN || edges <= SENDERS_MIN as usize {
             return None;

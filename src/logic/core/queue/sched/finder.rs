@@ -47,7 +47,7 @@ const RTT_SECONDS_MAX: f64 = 1.0;
 const GROWING_FACTOR: f64 = 1.2;
 /// Pauses after the failures in a row.
 const PAUSES_MS: [u64; 4] = [0, 8_000, 32_000, 64_000];
-/// Number of failures in a row that is no chance.
+/// Number of failed trials in a row from which the search counts as failing.
 const LASTING_FAILURES: usize = 3;
 /// Time after the end of a pause at which the failures are forgotten.
 const FAILURE_MEMORY_MS: u64 = 60_000;
@@ -208,7 +208,7 @@ impl Finder {
             let is_growing = self.members.values().sum::<f64>() > GROWING_FACTOR * period.rate();
             if now >= self.retries_at && self.doubt.allows_beginning() && !is_stated_right && !is_growing {
                 self.trial = Trial::begin(&period, weight_of, rtt_seconds);
-                // The windows still reflect the last trial's shares, so this one could show no gain.
+                // The send windows still reflect the last trial's shares, so a new trial cannot show a gain.
                 if let Some(trial) = &mut self.trial {
                     trial.has_helped = std::mem::take(&mut self.has_slowed);
                 }

@@ -1,16 +1,16 @@
-//! Limits what trials cost the tenants that are not needy, unless the line is provably full.
+//! Limits the rate that trials take from the tenants that are not needy.
 //!
-//! A peer can feign a thin link before a trial, and a gain during it. But it cannot cause a queue on the separate links
-//! of others. So their loss counts as *doubt*, until a [full](super::curve::Cut::Full) line shows that there was no
-//! room for more.
+//! A peer can feign a thin link before a trial, and a gain during the trial. But a peer cannot cause a queue on the
+//! separate links of other edges. So the loss of the other tenants counts as *doubt*, until the line proves to be
+//! [full](super::curve::Cut::Full).
 //!
-//! Doubt is measured in seconds of their rate before the trial. Its limit and its fading add up to less than a tenth
-//! of any ten minutes.
+//! The unit of doubt is one second of the rate that these tenants had before the trial. In ten minutes, they lose at
+//! most [`SECONDS_MAX`] plus the doubt that fades, which is less than a tenth of their rate.
 
 use super::{seconds, smooth};
 use crate::time::Time;
 
-/// Doubt that ends a trial. A true line on a long path needs most of it for one probe.
+/// Doubt that ends a trial. On a long path, one probe of a really shared line causes most of this amount.
 const SECONDS_MAX: f64 = 30.0;
 /// Doubt below which a trial may begin.
 const BEGINNING_SECONDS_MAX: f64 = 20.0;
@@ -18,7 +18,7 @@ const BEGINNING_SECONDS_MAX: f64 = 20.0;
 const FADING_PART: f64 = 0.04;
 /// Time over which the loss is smoothed.
 const LOSS_SECONDS: f64 = 0.5;
-/// Multiple of the loss at a full line that is excused. The rate is highest then, so the loss was greater before.
+/// Factor from the loss at a full line to the excused loss. The rate peaks at a full line, so the mean loss is greater.
 const EXCUSED_FACTOR: f64 = 1.5;
 
 #[derive(Debug, Default)]

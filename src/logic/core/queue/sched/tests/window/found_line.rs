@@ -9,7 +9,9 @@ use crate::mesh::edge::EdgeKey;
 use crate::name::Class;
 use crate::queue::sched::finder::LineSample;
 use crate::queue::sched::line::burst_bytes;
-use crate::queue::sched::{Congestion, Direction, EdgeSample, FINDER_TICK_MS, Finder, LaneCredit, Line, Weights};
+use crate::queue::sched::{
+    Congestion, Direction, EdgeSample, FINDER_TICK_MS, Finder, LaneCredit, Line, PathTick, Weights,
+};
 use crate::time::Time;
 
 /// The tenants have the weights 3 and 1.
@@ -214,6 +216,21 @@ fn a_halved_line_is_found_again_although_the_windows_hide_the_gain() {
         let line = LineSample { granted_bytes: bytes, has_requests: finder.rate().is_some(), ..LineSample::default() };
         finder.tick(&samples, line, weight_of, Time(0).plus_millis(tick * FINDER_TICK_MS));
         assert!(tick < 350 || finder.capacity().is_some(), "tick {tick}");
+    }
+}
+
+#[test]
+fn an_edge_stays_congested_while_its_queue_moves_from_the_router_to_its_lanes() {
+    let mut congestion = Congestion::default();
+    for tick in 0..40 {
+        let (rtt_micros, waiting) = match tick {
+            0 => (40_000, BTreeSet::new()),
+            1..20 => (300_000, BTreeSet::new()),
+            _ => (40_000, BTreeSet::from([LIGHT])),
+        };
+        let path = PathTick { delivered_bytes: [5_000, 0], fastest_micros: Some(rtt_micros), ..PathTick::default() };
+        congestion.tick(&waiting, path, FINDER_TICK_MS * 1_000, Time(0).plus_millis(tick * FINDER_TICK_MS));
+        assert!(tick < 19 || congestion.is_congested(), "tick {tick}");
     }
 }
 
